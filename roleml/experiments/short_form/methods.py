@@ -117,7 +117,10 @@ def participation_options(plan: Plan, architecture: Architecture, steps: list[An
     options = plan.options
     participation = Participation.from_options(vars(options))
     if plan.share:  # the number of real devices is not known yet
-        participation.require_possible(plan.clients)
+        minimum = 1  # the library's architectures know the size of their own sums
+        if not isinstance(architecture, tuple(ARCHITECTURES.values())):
+            minimum = least_models(merging_of(plan).get("merger"))
+        participation.require_possible(plan.clients, minimum)
     make_merger = merger_factory(merging_of(plan).get("merger"))
     if make_merger is not None:
         conflict = conflict_with_steps(type(make_merger()), Pipeline(steps))

@@ -70,7 +70,10 @@ class Async(Architecture):
 
     def sizes(self, clients: int, per_round: int | float | None, least: int) -> tuple[int, int, int]:
         """Return the number of updates in a round, the concurrency, and the size of the buffer."""
-        each = max(1, share_of(clients, per_round)) if isinstance(per_round, float) else per_round or clients
+        if isinstance(per_round, float):
+            each = max(1, share_of(clients, per_round))
+        else:
+            each = per_round or clients
         concurrency = self.concurrency or each
         return each, concurrency, self.buffer or max(least, min(10, concurrency // 2))
 
@@ -129,8 +132,10 @@ class BufferedServer(Coordinator):
         super().__init__(**options)
         self.aggregation.change(self.algorithm, late_answers=True)
         self.aggregation.weighted = False
-        self.fedbuff, self.per_round = Async(**(fedbuff or {})), per_round
-        self.is_robust, self.least = options.get("merger") is not None, least_models(options.get("merger"))
+        self.fedbuff = Async(**(fedbuff or {}))
+        self.per_round = per_round
+        self.is_robust = options.get("merger") is not None
+        self.least = least_models(options.get("merger"))
         self.turns = Turns(self, "train2", limited=limits_turns)
         #: the number of steps so far, and the updates by which the last round has exceeded its number
         self.version = self.surplus = 0
@@ -172,7 +177,8 @@ class BufferedServer(Coordinator):
         return total
 
     def _add(self, total: PartialSum, answer: Answer, this: Round) -> None:
-        staleness, limit = self.version - self._versions[answer.client], self.fedbuff.max_staleness
+        staleness = self.version - self._versions[answer.client]
+        limit = self.fedbuff.max_staleness
         if limit is not None and staleness > limit and answer.error is None:
             this.late.add(answer.client)
             this.nbytes += size_of_update(named(answer.value).get("update"))

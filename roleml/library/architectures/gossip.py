@@ -64,7 +64,8 @@ class Peer(Role):
                 neighbours.
         """
         super().__init__()
-        self.graph, self.pool = graph, ClientPool(self, PEER)
+        self.graph = graph
+        self.pool = ClientPool(self, PEER)
         self.merging = Aggregation(self, self.pool, merger=merger_factory(merger))
         self.steps = Pipeline(updates, merges=False)
         #: the own model, and the run that it belongs to
@@ -99,14 +100,17 @@ class Peer(Role):
         """Train the own model, and offer it to the neighbours. Return the rest of the trainer's answer."""
         self._start(observer, **start)
         answer = self._train(**request)
-        self.offer, self.mixed = (number, self.steps.pack(self.params, self.params, self)[0]), (-1, 0)
+        self.offer = (number, self.steps.pack(self.params, self.params, self)[0])
+        self.mixed = (-1, 0)
         return answer
 
     @Service(expand=True)
     def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
         """Return the trained model of a round, with the number of neighbours."""
         offered, update = self.offer
-        return {"update": update, "degree": len(self.neighbours())} if offered == number else None
+        if offered == number:
+            return {"update": update, "degree": len(self.neighbours())}
+        return None
 
     @Task(expand=True)
     def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
@@ -156,7 +160,10 @@ class Peer(Role):
             return {answer.client: answer.value for answer in answers if answer.value is not None}
         # Offers are kept between the attempts, since all neighbours may never be online at the same time.
         received_in, received = self._received
-        offers = dict(received) if received_in == number else {}
+        if received_in == number:
+            offers = dict(received)
+        else:
+            offers = {}
         missing = [peer for peer in neighbours if peer not in offers]
         replies = self.call_group(
             missing, "get-offer", {"number": number}, on_error=ErrorHandlingStrategy.KEEP
@@ -176,8 +183,10 @@ class Peer(Role):
         self._start(observer, **start)
         arrived = {peer: self.inbox.pop(peer) for peer in list(self.inbox)}
         self._merge(number, arrived, dict.fromkeys(arrived, 1.0), 1.0)
-        answer, nbytes = self._train(**request), 0
-        if online := sorted(set(self.neighbours()) - self.pool.away()):
+        answer = self._train(**request)
+        nbytes = 0
+        online = sorted(set(self.neighbours()) - self.pool.away())
+        if online:
             peer = random.Random(f"{self.ctx.seed}/{self.id}/{number}").choice(online)
             update = self.steps.pack(self.params, self.params, self)[0]
             self._push(peer, update)
@@ -218,7 +227,9 @@ class Peer(Role):
         self.merging.entries = Entries(kinds)
         if run != self.run:
             self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts its restart
-            self.run, self.offer, self.mixed = run, (-1, None), (-1, 0)
+            self.run = run
+            self.offer = (-1, None)
+            self.mixed = (-1, 0)
             self._received = (-1, {})
         self.steps.request(self.merging.entries.untrained(self.params))
 
@@ -227,7 +238,8 @@ class Peer(Role):
         answer = dict(task.result())
         if CHANGED_FROZEN in answer:
             raise changed_frozen_error(answer[CHANGED_FROZEN], "gossip")
-        if (update := answer.pop("update")) is not None:  # else it has no samples, and only passes models on
+        update = answer.pop("update")
+        if update is not None:  # else it has no samples, and only passes models on
             unchecked = self.merging.entries.without_form(self.params)
             self.params = validate_update(update, self.params, unchecked=unchecked)
         return answer
@@ -377,7 +389,8 @@ class GossipObserver(Observer):
         if answer.lost:
             this.lost.add(client)
         elif answer.error is not None:
-            this.first_error, this.failed[client] = this.first_error or answer.error, str(answer.error)
+            this.first_error = this.first_error or answer.error
+            this.failed[client] = str(answer.error)
             self.logger.warning("round %d continues without %s: %s", this.shown, answer.client, answer.error)
         else:
             report = dict(answer.value)
@@ -427,7 +440,10 @@ class Gossip(Architecture):
     sends_changes = False
 
     def __post_init__(self) -> None:
-        edges = self.graph if isinstance(self.graph, list | tuple) else [None]
+        if isinstance(self.graph, list | tuple):
+            edges = self.graph
+        else:
+            edges = [None]
         if self.graph not in GRAPHS and not all(isinstance(e, list | tuple) and len(e) == 2 for e in edges):
             hint = did_you_mean(str(self.graph), GRAPHS, list_all_up_to=4)
             raise option_error(
@@ -438,19 +454,21 @@ class Gossip(Architecture):
             raise option_error("degree", "needs 'graph: random'")
 
     def build(self, setup: Setup) -> dict[str, Any]:
-        updates, merger, actors = (
-            setup.options.get("updates"),
-            setup.options.get("merger"),
-            setup.clients.actors,
-        )
+        updates = setup.options.get("updates")
+        merger = setup.options.get("merger")
+        actors = setup.clients.actors
         if any(spec.cls.stage == Stage.CHANGE for spec in Pipeline(updates or [], merges=False).specs):
             raise ValueError(
                 "the step delta is for changes of a common model, and peers have none; remove it"
             )
         if merger is not None and self.mode == "push":
             raise ValueError("with 'mode: push', a peer has too few models for a robust merger; use rounds")
-        graph, least = self._graph(setup), least_models(merger)
-        near = {} if actors is None else checked_neighbours(actors, graph, merger)
+        graph = self._graph(setup)
+        least = least_models(merger)
+        if actors is None:
+            near = {}
+        else:
+            near = checked_neighbours(actors, graph, merger)
         if actors is None and least > 3 and self.graph != "complete" and graph["degree"] < least - 1:
             raise ValueError(
                 f"the run's merger needs {least - 1} neighbours; use a random graph of that degree"
@@ -460,7 +478,10 @@ class Gossip(Architecture):
         self._check_participation(setup, near, least)
         observed_graph = None
         if "quorum" in setup.uses:
-            observed_graph = graph if actors is None else {**graph, "peers": list(actors)}
+            if actors is None:
+                observed_graph = graph
+            else:
+                observed_graph = {**graph, "peers": list(actors)}
         observer = GossipObserver.configured(setup, updates=None, merger=None, graph=observed_graph, **own)
         peers = f"{ClientNames.ALL}/{PEER}"
         return {
@@ -482,8 +503,14 @@ class Gossip(Architecture):
 
     def describe(self, setup: Setup) -> str:
         shape = {"complete": "the complete graph", "random": f"a random graph of degree {self.degree or 4}"}
-        where = shape.get(self.graph, f"a {self.graph}") if isinstance(self.graph, str) else "the given edges"
-        does = "averages with its neighbours" if self.mode == "rounds" else "passes its model to a neighbour"
+        if isinstance(self.graph, str):
+            where = shape.get(self.graph, f"a {self.graph}")
+        else:
+            where = "the given edges"
+        if self.mode == "rounds":
+            does = "averages with its neighbours"
+        else:
+            does = "passes its model to a neighbour"
         return f"peers on {where}; each trains, and {does}; the result is their mean model"
 
     def _check_participation(self, setup: Setup, neighbours: Mapping[str, list[str]], least: int) -> None:
@@ -514,9 +541,13 @@ class Gossip(Architecture):
 
 def checked_neighbours(peers: Sequence[str], graph: Mapping[str, Any], merger: Any) -> dict[str, list[str]]:
     """Work like `neighbours_in`. Also raise ValueError if a peer has too few neighbours for the merger."""
-    near, least = neighbours_in(peers=peers, **graph), max(least_models(merger) - 1, 1)
+    near = neighbours_in(peers=peers, **graph)
+    least = max(least_models(merger) - 1, 1)
     for peer in (peer for peer, each in near.items() if len(each) < least):
-        needs = "the run's merger needs" if merger else "gossip needs"
+        if merger:
+            needs = "the run's merger needs"
+        else:
+            needs = "gossip needs"
         raise ValueError(f"{peer} has {counted(len(near[peer]), 'neighbour')}, and {needs} {least}")
     return near
 

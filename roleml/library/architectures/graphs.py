@@ -36,7 +36,8 @@ def neighbours_in(graph: Any, peers: Sequence[str], degree: int, seed: int) -> d
         position = {name: i for i, name in enumerate(peers)}
         edges = [(position[a], position[b]) for a, b in graph if a in position and b in position]
     near = _near(count, edges)
-    if apart := sorted(set(range(count)) - _reached(near)):
+    apart = sorted(set(range(count)) - _reached(near))
+    if apart:
         raise option_error("graph", f"has no path from {peers[0]} to {peers[apart[0]]}; add an edge")
     return {peers[i]: [peers[j] for j in sorted(each)] for i, each in enumerate(near)}
 
@@ -61,12 +62,15 @@ def _random(count: int, degree: int, draw: random.Random) -> list[Edge]:
     others += [(i, i + count // 2) for i in range(count // 2 * (degree % 2))]
     near = _near(count, [*_circle(count, 1), *others])
     for _ in range(10 * len(others)):
-        i, j = draw.randrange(len(others)), draw.randrange(len(others))
-        (a, b), (c, d) = others[i], draw.sample(others[j], 2)
+        i = draw.randrange(len(others))
+        j = draw.randrange(len(others))
+        (a, b) = others[i]
+        (c, d) = draw.sample(others[j], 2)
         if len({a, b, c, d}) == 4 and d not in near[a] and b not in near[c]:
             for one, old, new in ((a, b, d), (b, a, c), (c, d, b), (d, c, a)):
                 near[one] ^= {old, new}
-            others[i], others[j] = (a, d), (c, b)
+            others[i] = (a, d)
+            others[j] = (c, b)
     order = draw.sample(range(count), count)
     return [(order[a], order[b]) for a, each in enumerate(near) for b in each]
 
@@ -80,7 +84,8 @@ def _near(count: int, edges: Sequence[Edge]) -> list[set[int]]:
 
 
 def _reached(near: Sequence[set[int]]) -> set[int]:
-    reached, left = {0}, [0]
+    reached = {0}
+    left = [0]
     while left:
         left += (new := near[left.pop()] - reached)
         reached |= new

@@ -78,7 +78,8 @@ class EdgeAggregator(Role):
         self.wait_for_lost: bool | None = None
         """If False, not even a task from before a restart waits for members that are offline."""
         self._training = threading.Lock()
-        self.every, self.is_robust = every, merger is not None
+        self.every = every
+        self.is_robust = merger is not None
         self.pool = ClientPool(self, "client" if every is None else AGGREGATOR)
         self.aggregation = Aggregation(self, self.pool, updates=updates, merger=merger_factory(merger))
         self._runner = RoundRunner(self.aggregation, Participation(**(participation or {})))
@@ -137,7 +138,10 @@ class EdgeAggregator(Role):
                 if key and done["rounds"] < rounds:
                     self.save_checkpoint()
             self.done = {}
-            packed = self.upwards.pack(done["params"], update) if done["weight"] else None
+            if done["weight"]:
+                packed = self.upwards.pack(done["params"], update)
+            else:
+                packed = None
         finally:
             self._training.release()
         return {"update": packed, "data_size": done["weight"], "below": done["below"]}
@@ -164,7 +168,11 @@ class EdgeAggregator(Role):
             }
             total = self._runner.delegate(this, self.aggregation, done["params"], self._deadlines, **request)
         params = total.next_model()
-        weight = total.count if self.is_robust else total.samples  # a bad client may claim any size
+        # a bad client may claim any size
+        if self.is_robust:
+            weight = total.count
+        else:
+            weight = total.samples
         return {
             "key": done["key"],
             "rounds": done["rounds"] + rounds,
@@ -225,7 +233,8 @@ class Root(Coordinator):
         self.upper.pool.record(member, change)
 
     def train_round(self, this: Round) -> None:
-        first, rounds = this.number, min(self.every, this.cohort.rounds - this.number)
+        first = this.number
+        rounds = min(self.every, this.cohort.rounds - this.number)
         this.number += rounds - 1
         if not self.runner.available(self.upper.pool):
             self.upper.pool.wait_for(1)
@@ -284,15 +293,22 @@ class Hierarchy(Architecture):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        levels = len(self.aggregators) if isinstance(self.aggregators, Sequence) else 1
+        if isinstance(self.aggregators, Sequence):
+            levels = len(self.aggregators)
+        else:
+            levels = 1
         if not levels or self.aggregators == {}:
             raise option_error("aggregators", "is empty; write their number, such as 4")
-        self.steps = list(self.steps) if isinstance(self.steps, Sequence) else [self.steps] * levels
+        if isinstance(self.steps, Sequence):
+            self.steps = list(self.steps)
+        else:
+            self.steps = [self.steps] * levels
         if len(self.steps) != levels:
             raise option_error("steps", f"has {len(self.steps)} numbers for {counted(levels, 'level')}")
 
     def build(self, setup: Setup) -> dict[str, Any]:
-        updates, merger = setup.options.get("updates", ()), setup.options.get("merger")
+        updates = setup.options.get("updates", ())
+        merger = setup.options.get("merger")
         steps = Pipeline(updates)
         secure = steps.secure is not None
         least = max(least_models(merger), steps.secure.threshold if steps.secure else 1)
@@ -313,9 +329,11 @@ class Hierarchy(Architecture):
         )
         roles = dict.fromkeys(groups, lowest)
         rules = {name: {"client": f"{pattern}/trainer"} for name, pattern in groups.items()}
-        level, parents = list(groups), dict[str, str]()
+        level = list(groups)
+        parents = dict[str, str]()
         for height, count in enumerate(self._counts(setup.clients)[1:], 1):
-            below, level = level, [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
+            below = level
+            level = [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
             for i, name in enumerate(level):
                 members = below[len(below) * i // count : len(below) * (i + 1) // count]
                 roles[name] = setup.role(
@@ -352,7 +370,8 @@ class Hierarchy(Architecture):
         }
 
     def describe(self, setup: Setup) -> str:
-        counts, every = self._counts(setup.clients), self._rounds_per_merge()
+        counts = self._counts(setup.clients)
+        every = self._rounds_per_merge()
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
         if setup.per_round is not None:
             levels += (
@@ -367,14 +386,20 @@ class Hierarchy(Architecture):
 
     def _counts(self, clients: ClientNames) -> list[int]:
         """Return the number of aggregators of each level."""
-        given, most = self.aggregators, math.inf if clients.names is None else len(clients.names)
+        given = self.aggregators
+        if clients.names is None:
+            most = math.inf
+        else:
+            most = len(clients.names)
         if given is None:
-            given = 2 if clients.names is None else round(math.sqrt(most))
-        counts = (
-            list(given)
-            if isinstance(given, Sequence)
-            else [len(given) if isinstance(given, Mapping) else given]
-        )
+            if clients.names is None:
+                given = 2
+            else:
+                given = round(math.sqrt(most))
+        if isinstance(given, Sequence):
+            counts = list(given)
+        else:
+            counts = [len(given) if isinstance(given, Mapping) else given]
         for count in counts:
             if count > most:
                 raise option_error("aggregators", f"has {count} for {most} members; write at most {most}")
@@ -399,7 +424,10 @@ class Hierarchy(Architecture):
             smallest = min(map(len, lists), default=least)
         else:
             patterns = {f"aggregator{i + 1}": clients.share(i, count) for i in range(count)}
-            smallest = least if clients.names is None else len(clients.names) // count
+            if clients.names is None:
+                smallest = least
+            else:
+                smallest = len(clients.names) // count
         if smallest < least:
             raise ValueError(
                 f"a group has {counted(smallest, 'client')}, and the run's merger or secure sums need "

@@ -19,7 +19,9 @@ class LocalObserver(Observer):
     scores_own_models = True
 
     def train_round(self, this: Round) -> None:
-        clients, models, first = self.clients(), self.models(), self.first_params
+        clients = self.clients()
+        models = self.models()
+        first = self.first_params
         trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
         models.update(
             (client, own) for client, own in zip(clients, trained, strict=True) if client in this.answers
@@ -41,7 +43,10 @@ class Local(Architecture):
     def build(self, setup: Setup) -> dict[str, Any]:
         if "baselines" in setup.options:
             raise option_error("baselines", "needs a model that the clients train together; remove it")
-        at_least = 1 if "deadline_s" in setup.options else None
+        if "deadline_s" in setup.options:
+            at_least = 1
+        else:
+            at_least = None
         return {
             "profiles": [{"name": "observer"}],
             "roles": {

@@ -21,7 +21,8 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
 
 #: the largest number of own models that are tested on the observer's data: in a round, and for the result
-SAMPLE, LAST_SAMPLE = 32, 100
+SAMPLE = 32
+LAST_SAMPLE = 100
 _AT_CLIENTS = f"{CLIENTS}test_"
 
 
@@ -95,7 +96,8 @@ class Observer(Coordinator):
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
-        self.first_params, self.__candidates = state_dict["first"], dict(state_dict["candidates"])
+        self.first_params = state_dict["first"]
+        self.__candidates = dict(state_dict["candidates"])
         self.__use(state_dict.get("used"))  # a complete run does not begin again, but writes its models
 
     def _before_rounds(self) -> None:
@@ -136,7 +138,8 @@ class Observer(Coordinator):
         assert self._progress is not None
         rounds = [each.round for each in (self._progress.best, self._progress.runner_up) if each is not None]
         self.__candidates = {number: each for number, each in self.__candidates.items() if number in rounds}
-        self.__candidates[this.number], self.__used = dict(self.models()), this.number
+        self.__candidates[this.number] = dict(self.models())
+        self.__used = this.number
         super()._tell(this)
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
@@ -150,7 +153,8 @@ class Observer(Coordinator):
 
     @contextmanager
     def _with_model_of(self, best: Best) -> Iterator[None]:
-        current, used = dict(self.models()), self.__used
+        current = dict(self.models())
+        used = self.__used
         self.__use(best.round)
         try:
             with super()._with_model_of(best):
@@ -161,7 +165,9 @@ class Observer(Coordinator):
             self.models().update(current)
 
     def _scored_models(self) -> OwnModels | None:
-        return self.models() if self.scores_own_models or not self.has_equal_shapes else None
+        if self.scores_own_models or not self.has_equal_shapes:
+            return self.models()
+        return None
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         if progress.best is not None:
@@ -182,7 +188,9 @@ class Observer(Coordinator):
 
     def __of_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
         """Test at `most` so many models on the same data. Return the mean and the spread of each number."""
-        model, tests, clients = self.model(), [], sorted(self.models())
+        model = self.model()
+        tests = []
+        clients = sorted(self.models())
         mean = copy.deepcopy(model.get_params())
         try:
             for client in clients[:: math.ceil(len(clients) / most)]:
@@ -202,7 +210,8 @@ class Observer(Coordinator):
         return spread([{name: as_array(v) for name, v in each.items() if is_numeric(v)} for each in models])
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
-        if (result := super()._leave_best_so_far()) is not None:
+        result = super()._leave_best_so_far()
+        if result is not None:
             self.__use(result.get("round", max(self.__candidates)))
         return result
 

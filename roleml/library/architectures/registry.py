@@ -48,8 +48,12 @@ def make_architecture(spec: Any) -> Architecture:
         TypeError, ValueError, ModuleNotFoundError, AttributeError: the architecture does not exist, or does
             not accept these options.
     """
-    given = spec if isinstance(spec, Mapping) else {"type": spec}
-    name, options = given.get("type"), given.get("options") or {}
+    if isinstance(spec, Mapping):
+        given = spec
+    else:
+        given = {"type": spec}
+    name = given.get("type")
+    options = given.get("options") or {}
     if name is None or given.keys() - {"type", "options"} or not isinstance(options, Mapping):
         raise TypeError(f"{spec!r} is not a name, or of the form {{type: gossip, options: {{graph: ring}}}}")
     if isinstance(name, str) and "." not in name and name.lower() not in ARCHITECTURES:
@@ -71,5 +75,8 @@ def _require_known(options: Mapping[str, Any], cls: type) -> None:
     known = inspect.signature(cls).parameters
     if not any(each.kind is each.VAR_KEYWORD for each in known.values()):
         for name in sorted(map(str, options.keys() - known.keys())):
-            hint = did_you_mean(name, known, list_all_up_to=10) if known else "; it has no options"
+            if known:
+                hint = did_you_mean(name, known, list_all_up_to=10)
+            else:
+                hint = "; it has no options"
             raise TypeError(f"{cls.__name__} has no option {name!r}{hint}")

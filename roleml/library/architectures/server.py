@@ -19,7 +19,10 @@ class Server(Architecture):
     supports = frozenset(FEATURES)
 
     def build(self, setup: Setup) -> dict[str, Any]:
-        cls = "script-coordinator" if "script" in setup.uses else "coordinator"
+        if "script" in setup.uses:
+            cls = "script-coordinator"
+        else:
+            cls = "coordinator"
         of_others = {"epochs": None, "merger": None, "optimizer": None}
         server = {
             "client-selector": "random-selector",

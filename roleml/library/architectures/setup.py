@@ -71,5 +71,6 @@ class Setup:
     def role(role_class: type | str, **options: Any) -> Config:
         """Return any other role, with the arguments of its class."""
         name = as_plain(role_class)  # with its class, which no message can carry
-        name = name if name.startswith(UNSAVED) else str(name)
+        if not name.startswith(UNSAVED):
+            name = str(name)
         return {"class": name, "options": as_plain(without_empty(options))}

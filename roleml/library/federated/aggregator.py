@@ -34,7 +34,8 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger
 
 #: the channels of trainers that `aggregate` uses by default
-TRAIN, DATA_SIZE = "train", "get-data-size"
+TRAIN = "train"
+DATA_SIZE = "get-data-size"
 MERGER_HINT = (
     "use the class 'weighted-aggregator' for the merger 'weighted-average', and 'aggregator' for mergers "
     "without weights"
@@ -115,7 +116,8 @@ class CollectiveAggregator(Role):
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, ElementImplementation]) -> str:
         """Return why these options or this merger need calls to single clients, or an empty string."""
-        if names := sorted(options.keys() & {"collect_channel", "weight_source_channel"}):
+        names = sorted(options.keys() & {"collect_channel", "weight_source_channel"})
+        if names:
             return f"has the option {names[0]!r}"
         merger = elements.get("merger", ElementImplementation())
         cls = merger.constructor or merger.cls
@@ -127,7 +129,9 @@ class CollectiveAggregator(Role):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the optimiser. An interrupted round starts again from the beginning."""
-        return {} if self.__given_optimizer is None else {"optimizer": self.__given_optimizer.state_dict()}
+        if self.__given_optimizer is None:
+            return {}
+        return {"optimizer": self.__given_optimizer.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         if self.__given_optimizer is not None and "optimizer" in state_dict:
@@ -148,7 +152,8 @@ class CollectiveAggregator(Role):
             CallerError: the caller needs the `mean` of the models, and the merger does something else.
         """
         only = self._only_in_aggregate()
-        self.__coordinated, self.__optimizer = only is not None, self.__given_optimizer
+        self.__coordinated = only is not None
+        self.__optimizer = self.__given_optimizer
         self.__untrained = frozenset(untrained)
         if only:
             return f"{self.id} has its own {only}"
@@ -157,10 +162,12 @@ class CollectiveAggregator(Role):
             f"{self.id} has the option 'updates', which only its task 'aggregate' uses; give it to the "
             "coordinator instead",
         )
-        self._sources, self._weights = [], {}
+        self._sources = []
+        self._weights = {}
         merger = self._merger = self.make_merger(self._weights)
         if _is_divisible(merger):
-            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
+            self.__optimizer = self.__optimizer or merger.optimizer
+            merger = merger.mean
         conflict = merger_conflict(type(merger), private=mean, scattered=scattered)
         self.require(not conflict, conflict)
         if isinstance(merger, RobustMerger):
@@ -198,9 +205,12 @@ class CollectiveAggregator(Role):
 
     def _only_in_aggregate(self) -> str | None:
         """Return the option, or the method of a subclass, that only `aggregate` uses, if there is any."""
-        if method := only_in_aggregate(type(self)):
+        method = only_in_aggregate(type(self))
+        if method:
             return f"method {method!r}"
-        return None if to_standardized_name(self.collect_channel) == TRAIN else "option 'collect_channel'"
+        if to_standardized_name(self.collect_channel) == TRAIN:
+            return None
+        return "option 'collect_channel'"
 
     @Service(expand=True)
     def add(
@@ -228,12 +238,15 @@ class CollectiveAggregator(Role):
         self.require(not own, f"{self.id} has its own 'add' or weights, for updates that 'secure-sum' hides")
         conflict = objection_to_sum(type(self._merger))
         self.require(not conflict, conflict)
-        return self.max_weight if isinstance(self._merger, WeightedArrayDictAverager) else None
+        if isinstance(self._merger, WeightedArrayDictAverager):
+            return self.max_weight
+        return None
 
     @Service(expand=True)
     def add_mean(self, caller: RoleInstanceID, sources: Sequence[RoleInstanceID], update: Any) -> None:
         """Take the mean of the models of all sources, in place of the single models."""
-        self._weights[caller], self._sources = 1.0, list(sources)
+        self._weights[caller] = 1.0
+        self._sources = list(sources)
         merger: Any = as_kv_merger(self._merger)
         merger.push(caller, update)
 
@@ -243,7 +256,8 @@ class CollectiveAggregator(Role):
 
         `tensors` is True if all entries of the models are torch tensors.
         """
-        merger, weighted = self._merger, declared(self, "merges_with_weights")
+        merger = self._merger
+        weighted = declared(self, "merges_with_weights")
         is_mean = isinstance(merger, WeightedArrayDictAverager if weighted else ArrayDictAverager)
         if not (is_mean and declared(merger, "is_plain_mean") and declared(self, "accepts_mean")):
             return None
@@ -268,8 +282,10 @@ class CollectiveAggregator(Role):
         if isinstance(self._merger, RoundMerger):
             RoundMerger.entries.put(self._merger, self.__entries_of(self._sources))
             RoundMerger.model.put(self._merger, None)
-        merged, self._merger = self._merger.merge(), None
-        if release := getattr(self.merger, "release", None):  # a subclass may have any callable there
+        merged = self._merger.merge()
+        self._merger = None
+        release = getattr(self.merger, "release", None)
+        if release:  # a subclass may have any callable there
             release()  # with the sum, which is twice as large as the model
         self.aggregation_completed.emit(args={"sources": self._sources})
         return merged
@@ -310,10 +326,12 @@ class CollectiveAggregator(Role):
             update is not None or not self.updates,
             f"the steps {self.updates.names} need the payload 'update', the model to train from",
         )
-        merger, steps = self.new_merger(sources), {}
+        merger = self.new_merger(sources)
+        steps = {}
         self.__optimizer = self.__given_optimizer
         if self.__coordinated and _is_divisible(merger):
-            self.__optimizer, merger = self.__optimizer or merger.optimizer, merger.mean
+            self.__optimizer = self.__optimizer or merger.optimizer
+            merger = merger.mean
         elif isinstance(merger, RoundMerger):
             RoundMerger.entries.put(merger, self.__entries_of(sources))
             RoundMerger.model.put(merger, update)
@@ -329,7 +347,8 @@ class CollectiveAggregator(Role):
         def collect(source: RoleInstanceID, task: TaskInvocation) -> None:
             if needs_numbers and task.exception() is None and has_nan(task.result()):
                 task = _failed(ValueError("its model has values that are not numbers"))
-            if failure := task.exception():
+            failure = task.exception()
+            if failure:
                 failures.append(failure)
             collector.push(source, task)
 
@@ -399,7 +418,10 @@ class WeightedCollectiveAggregator(CollectiveAggregator):
         return super()._only_in_aggregate() or ("option 'weight_source_channel'" if weighted else None)
 
     def new_merger(self, sources: list[RoleInstanceID]) -> Any:
-        patient = ErrorHandlingStrategy.RETRY if self.keeps_checkpoints else ErrorHandlingStrategy.RAISE_FIRST
+        if self.keeps_checkpoints:
+            patient = ErrorHandlingStrategy.RETRY
+        else:
+            patient = ErrorHandlingStrategy.RAISE_FIRST
         weights = self.call_group(sources, self.weight_source_channel, on_error=patient)
         return self.make_merger({source: min(weight, self.max_weight) for source, weight in weights})
 

@@ -40,9 +40,11 @@ class ClientVersions:
             return messages
         self._ask(messages)
         earlier = self._earlier.intersection(messages)
-        completed, params = dict(messages), model.get_params() if earlier else {}
+        completed = dict(messages)
+        params = model.get_params() if earlier else {}
         for client in earlier:
-            args, payloads = messages[client].args, messages[client].payloads
+            args = messages[client].args
+            payloads = messages[client].payloads
             names = {*payloads["update"], *tied}
             update = {name: value for name, value in params.items() if name in names}
             completed[client] = Message(args, {**payloads, "update": update})
@@ -59,10 +61,16 @@ class ClientVersions:
         # an actor that does not know the question raises the same error as a role that lacks the task
         refused = [client for client in new if isinstance(answers[client], ChannelNotFoundError)]
         names = {client.actor_name for client in refused}
-        reports = self._role.base.reports_of(names, REPORT_TIMEOUT_S) if names else {}
+        if names:
+            reports = self._role.base.reports_of(names, REPORT_TIMEOUT_S)
+        else:
+            reports = {}
         for client in refused:
             report = reports.get(client.actor_name)
             if not isinstance(report, Exception):  # else it has gone offline
-                roles = report["roles"] if isinstance(report, Mapping) else {}
+                if isinstance(report, Mapping):
+                    roles = report["roles"]
+                else:
+                    roles = {}
                 tasks = roles.get(client.instance_name, {}).get("tasks", ())
                 (self._earlier if "train2" in tasks else self._without_train2).add(client)

@@ -64,7 +64,8 @@ class AggregateProtocol:
         options = self._roles.configure(clients, this.number)
         this.asked.update(options)
         # if all have the size 0, their trainers may not count samples
-        if (empty := self.without_samples(options)) < options.keys():
+        empty = self.without_samples(options)
+        if empty < options.keys():
             options = {client: own for client, own in options.items() if client not in empty}
             for client in sorted(empty):
                 aggregation.leave_out(client, this)
@@ -93,7 +94,10 @@ class AggregateProtocol:
 
     def aggregate(self, options: Mapping[RoleInstanceID, Any], model: Any, key: str) -> Any:
         """Give the model to clients, and return what the aggregator makes of their own."""
-        patient = ErrorHandlingStrategy.RETRY if key else ErrorHandlingStrategy.RAISE_FIRST
+        if key:
+            patient = ErrorHandlingStrategy.RETRY
+        else:
+            patient = ErrorHandlingStrategy.RAISE_FIRST
         self.role.call_group(options, "apply-update", payloads={"update": model}, on_error=patient)
         keyed = {"key": key} if key else {}
         task = self.role.call_task(AGGREGATOR, "aggregate", keyed, {"sources_and_options": options})
@@ -117,14 +121,19 @@ class Merging:
         self, role: Role, neighbours: Neighbours, algorithm: Algorithm, updates: Pipeline, late_weight: float
     ) -> None:
         self._rules = Aggregation(role, algorithm=algorithm, updates=updates, late_answers=bool(late_weight))
-        self._neighbours, self._late_weight = neighbours, late_weight
+        self._neighbours = neighbours
+        self._late_weight = late_weight
         self._total: PartialSum | None = None
-        self.sums, self.empty = self._rules.sums, self._rules.empty
+        self.sums = self._rules.sums
+        self.empty = self._rules.empty
 
     def _sum(self, this: Round) -> PartialSum:
         if self._total is None or self._total.round is not this:
             parts = self._rules, this, self._neighbours
-            self._total = MaskedSum(*parts, self.sums) if self.sums else PartialSum(*parts)
+            if self.sums:
+                self._total = MaskedSum(*parts, self.sums)
+            else:
+                self._total = PartialSum(*parts)
         return self._total
 
     @property
@@ -142,7 +151,9 @@ class Merging:
 
     def request(self, this: Round) -> dict[str, Any]:
         updates = self._rules.updates
-        return {"updates": updates.request(self.entries.untrained(this.sent))} if updates else {}
+        if updates:
+            return {"updates": updates.request(self.entries.untrained(this.sent))}
+        return {}
 
     def take(self, answer: Answer, this: Round, *, late: bool = False) -> bool:
         return self._sum(this).add(answer, late_weight=self._late_weight if late else None)
@@ -195,4 +206,6 @@ def mode_warning(metric: str) -> str:
 def _mode_by_words(metric: str) -> Mode:
     is_loss = re.search("loss|error|perplexity|mse|mae", metric.lower())
     is_negated = re.search(r"(?<![a-z])(neg|negative|minus|inverse)(?![a-z])", metric.lower())
-    return "min" if is_loss and not is_negated else "max"
+    if is_loss and not is_negated:
+        return "min"
+    return "max"

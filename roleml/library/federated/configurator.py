@@ -83,4 +83,6 @@ class WarmUpClientConfigurator(Role):
 
     def _num_epochs(self, client: RoleInstanceID) -> int:
         warming_up = self._selected[client] <= self.selected_rounds_threshold
-        return self.num_epochs_before if warming_up else self.num_epochs_after
+        if warming_up:
+            return self.num_epochs_before
+        return self.num_epochs_after

@@ -126,7 +126,8 @@ class FLCoordinator(BaseCoordinator):
         self.clients = Schedule(clients)
         self.sampling = sampling
         self.min_clients = min_clients
-        self.enough, self.at_least = enough, at_least
+        self.enough = enough
+        self.at_least = at_least
         self.deadline = RoundDeadline(deadline_s)
         self.late_weight = late_weight
         self.__is_initialised = True
@@ -206,7 +207,10 @@ class FLCoordinator(BaseCoordinator):
             this.sent = self._merging.sent(own)
         runner = self._round_runner
         waits_for_all = not self.deadline.limited and this.enough >= this.cohort.wanted
-        self.__roles.versions.timeout_s = None if waits_for_all else FIRST_CONTACT_S
+        if waits_for_all:
+            self.__roles.versions.timeout_s = None
+        else:
+            self.__roles.versions.timeout_s = FIRST_CONTACT_S
         with runner.new_quorum(total, self.late_weight).waiting() as quorum:
             select = partial(runner.select, self.__roles.select, quorum)
             cohort = select()
@@ -287,4 +291,6 @@ class FLCoordinator(BaseCoordinator):
 
     def __left_out(self) -> set[RoleInstanceID]:
         """Return the offline clients, unless the rounds wait for them."""
-        return set() if self._waits else self._clients.away()
+        if self._waits:
+            return set()
+        return self._clients.away()

@@ -36,7 +36,8 @@ class Schedule:
         self.values: list[Any] = list(value) if isinstance(value, list | tuple) else [value]
         self._function: Callable[[int], Any] | None = None
         if callable(value) or (isinstance(value, str) and "." in value) or _describes_object(value):
-            self._function, self.values = load(value, Callable), []
+            self._function = load(value, Callable)
+            self.values = []
         elif steps := _steps(value):
             if 0 not in steps:
                 raise ValueError(

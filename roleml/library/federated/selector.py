@@ -63,18 +63,27 @@ class ClientSelector(Role):
             secret = random.SystemRandom()
             drawn = [member for member in members if secret.random() < probability]
             return [member for member in drawn if member not in without]
-        k = share_of(len(members), ratio) if ratio else count or 1
+        if ratio:
+            k = share_of(len(members), ratio)
+        else:
+            k = count or 1
         self.require(
             0 < k <= len(members),
             f"cannot select {k} of the {len(members)} members of relationship {self.RELATIONSHIP_NAME!r} "
             f"(ratio={ratio}, count={count})",
         )
         excluded = set(without)
-        candidates = [member for member in members if member not in excluded] if excluded else members
-        return list(candidates) if k >= len(candidates) else self._draw(candidates, k)
+        if excluded:
+            candidates = [member for member in members if member not in excluded]
+        else:
+            candidates = members
+        if k >= len(candidates):
+            return list(candidates)
+        return self._draw(candidates, k)
 
     def __members(self) -> Sequence[RoleInstanceID]:
-        view, known = self.ctx.members(self.RELATIONSHIP_NAME), self.__sorted
+        view = self.ctx.members(self.RELATIONSHIP_NAME)
+        known = self.__sorted
         if known[0] is not view:
             known = self.__sorted = view, sorted(view)
         return known[1]

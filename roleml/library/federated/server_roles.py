@@ -14,7 +14,9 @@ from roleml.library.federated.client_versions import ClientVersions
 from roleml.library.rounds.round import Round
 from roleml.shared.shares import share_of
 
-SELECTOR, CONFIGURATOR, AGGREGATOR = "client-selector", "configurator", "aggregator"
+SELECTOR = "client-selector"
+CONFIGURATOR = "configurator"
+AGGREGATOR = "aggregator"
 
 
 class ServerRoles:
@@ -34,7 +36,8 @@ class ServerRoles:
 
     def ask(self) -> None:
         """Ask the roles what they accept. Call this at the beginning of a run."""
-        self._only_aggregate, self.versions = None, ClientVersions(self.role)
+        self._only_aggregate = None
+        self.versions = ClientVersions(self.role)
         for target, channel in (
             (SELECTOR, "select-client"),
             (CONFIGURATOR, "configure"),
@@ -47,9 +50,10 @@ class ServerRoles:
                 raise found
             else:
                 # an aggregator must not ignore `mean`
-                self._accepted[channel] = (
-                    {*found, "mean"} if target == AGGREGATOR and found is not None else found
-                )
+                if target == AGGREGATOR and found is not None:
+                    self._accepted[channel] = {*found, "mean"}
+                else:
+                    self._accepted[channel] = found
 
     def call(self, target: str, channel: str, args: Mapping[str, Any] | None = None, **payloads: Any) -> Any:
         """Call a service with the args that it accepts. An aggregator's missing service answers with no."""
@@ -75,7 +79,9 @@ class ServerRoles:
         if self._only_aggregate is not None:
             return self._only_aggregate
         client = self.versions.first_without_train2(clients)
-        return None if client is None else f"{client} has no task 'train2'"
+        if client is None:
+            return None
+        return f"{client} has no task 'train2'"
 
     def with_tied(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
         """Return messages with a model as the clients understand them: see `ClientVersions.with_tied`."""
@@ -123,9 +129,18 @@ class ServerRoles:
         Also return the number that the round counts on. It is the number of selected clients, unless others
         were missing.
         """
-        ratio = wanted if isinstance(wanted, float) else None
-        count = wanted if ratio is None else share_of(known, ratio)
-        exact = count if ratio is None or self._accepted.get("select-client") is None else None
+        if isinstance(wanted, float):
+            ratio = wanted
+        else:
+            ratio = None
+        if ratio is None:
+            count = wanted
+        else:
+            count = share_of(known, ratio)
+        if ratio is None or self._accepted.get("select-client") is None:
+            exact = count
+        else:
+            exact = None
         clients = self.select({"ratio": ratio, "count": exact, "without": sorted(without)})
         others_missing = len(clients) == known - len(without) < (count or 1)
         return clients, int(count or 1) if others_missing else len(clients)
@@ -143,7 +158,10 @@ class ServerRoles:
 
     def options_for(self, clients: Collection[RoleInstanceID], this: Round) -> dict[RoleInstanceID, Any]:
         """Return the options of those clients that the configurator wants to train."""
-        options = self.configure(clients, this.number) if clients else {}
+        if clients:
+            options = self.configure(clients, this.number)
+        else:
+            options = {}
         return {client: options[client] for client in clients if client in options}
 
     def begin(self, options: Mapping[str, Any]) -> None:
@@ -160,7 +178,9 @@ class ServerRoles:
     def add(self, client: RoleInstanceID, update: Any, weight: float) -> float:
         """Merge a client's model, and return the weight that it has."""
         used = self.call(AGGREGATOR, "add", {"source": client, "weight": weight}, update=update)
-        return float(used["weight"]) if isinstance(used, Mapping) and "weight" in used else weight or 1.0
+        if isinstance(used, Mapping) and "weight" in used:
+            return float(used["weight"])
+        return weight or 1.0
 
     def weighting(self) -> float | None:
         """Return the largest weight of a client in a secure sum, or None if all clients count the same."""

@@ -68,7 +68,8 @@ class Aggregation(ServerStep):
         self.optimizer: ServerOptimizer | None = optimizer if is_made else make_optimizer(optimizer)
         if merger is not None and not callable(merger):
             raise option_error("merger", f"is {merger!r}; pass a class, such as CoordinateMedian", TypeError)
-        self._merger, self.weighted = merger, weighted
+        self._merger = merger
+        self.weighted = weighted
         self._refuse_conflicts()
         step = self.updates.secure
         self.sums: SecureSums | None = None
@@ -79,20 +80,21 @@ class Aggregation(ServerStep):
 
     def change(self, algorithm: Algorithm, *, late_answers: bool) -> None:
         """Use other options between two runs. Raises as the constructor."""
-        self.algorithm, self.late_answers = algorithm, late_answers
+        self.algorithm = algorithm
+        self.late_answers = late_answers
         self._refuse_conflicts()
 
     def _refuse_conflicts(self) -> None:
-        algorithm, updates = self.algorithm, self.updates
+        algorithm = self.algorithm
+        updates = self.updates
         name = algorithm.spec["type"]
         if updates.private and self.late_answers:
             raise option_error("late_weight", "would reveal more of a client than the noise hides; remove it")
         if updates.private and (algorithm.reports is True or algorithm.partial is True):
-            text = (
-                "sends more than the noise hides"
-                if algorithm.reports is True
-                else "needs tests at the clients"
-            )
+            if algorithm.reports is True:
+                text = "sends more than the noise hides"
+            else:
+                text = "needs tests at the clients"
             raise option_error("algorithm", f"is {name}, which {text}; remove the noise, or use fedavg")
         if updates.secure and self.late_answers:
             raise option_error("late_weight", "needs single updates, which 'secure-sum' hides; remove it")
@@ -147,7 +149,8 @@ class Aggregation(ServerStep):
         if hasattr(model, "get_params"):
             if model is not self._described:
                 self.describe(model)
-            self._described, model = model, model.get_params()
+            self._described = model
+            model = model.get_params()
         if cohort is None:
             if self.updates.needs_rounds:
                 raise ValueError(
@@ -156,7 +159,8 @@ class Aggregation(ServerStep):
                 )
             known = len(self.pool.all())
             cohort = Cohort(self.role, known, known, at_least=1, rounds=1)
-        if (reason := self.updates.end(cohort)) is not None:
+        reason = self.updates.end(cohort)
+        if reason is not None:
             raise RuntimeError(f"round {number + 1} cannot begin: {reason}")
         # an answer may arrive when the model has already changed
         this = self.new_round(copy.deepcopy(model), number, cohort, cohort.known)
@@ -208,9 +212,10 @@ class Aggregation(ServerStep):
 
     def sum_for(self, this: Round, aggregator: Aggregator) -> PartialSum:
         """Return an empty sum whose models go to a given aggregator, such as another role."""
-        total = (
-            MaskedSum(self, this, aggregator, self.sums) if self.sums else PartialSum(self, this, aggregator)
-        )
+        if self.sums:
+            total = MaskedSum(self, this, aggregator, self.sums)
+        else:
+            total = PartialSum(self, this, aggregator)
         total.begin()
         return total
 
@@ -223,7 +228,9 @@ class Aggregation(ServerStep):
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint between two rounds."""
         state = {"algorithm": saved_state(self.algorithm), "updates": self.updates.state_dict()}
-        return state if self.optimizer is None else {**state, "optimizer": self.optimizer.state_dict()}
+        if self.optimizer is None:
+            return state
+        return {**state, "optimizer": self.optimizer.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.algorithm.load_state_dict(state_dict["algorithm"])
@@ -233,4 +240,7 @@ class Aggregation(ServerStep):
 
 
 def _without(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
-    return clients - some if some else clients  # a copy of a million clients takes long
+    # a copy of a million clients takes long
+    if some:
+        return clients - some
+    return clients

@@ -34,8 +34,10 @@ class LocalAggregator:
     """An `Aggregator` within the role: an exact mean, or else a `merger` that takes no weights."""
 
     def __init__(self, optimizer: ServerOptimizer | None, merger: Any, *, weighted: bool) -> None:
-        self._optimizer, self.optimizes = optimizer, optimizer is not None
-        self.merger, self.weighted = merger, weighted and merger is None
+        self._optimizer = optimizer
+        self.optimizes = optimizer is not None
+        self.merger = merger
+        self.weighted = weighted and merger is None
         self.sum = ArrayDictSum()
         self.weights: list[float] = []
 
@@ -51,27 +53,34 @@ class LocalAggregator:
             merger: Any = as_kv_merger(self.merger)
             merger.push(client, update)
             return 1.0
-        if weight := weight if self.weighted else 1.0:
+        weight = weight if self.weighted else 1.0
+        if weight:
             self.sum.add(update, weight)
             self.weights.append(weight)
         return weight
 
     def weighting(self) -> float | None:
-        return math.inf if self.weighted else None
+        if self.weighted:
+            return math.inf
+        return None
 
     def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:
         self.sum.add(update)
         self.weights.append(1.0)
 
     def terms_of_sums(self, tensors: bool) -> Mapping[str, Any] | None:
-        return {"max_weight": self.weighting()} if self.merger is None else None
+        if self.merger is None:
+            return {"max_weight": self.weighting()}
+        return None
 
     def add_sum(self, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]) -> None:
         self.sum.add_parts(parts)
         self.weights += weights.values()
 
     def merge(self) -> Any:
-        return self.sum.value(total_weight(self.weights)) if self.merger is None else self.merger.merge()
+        if self.merger is None:
+            return self.sum.value(total_weight(self.weights))
+        return self.merger.merge()
 
     def step(self, model: Mapping[str, Any], proposal: Mapping[str, Any]) -> dict[str, Any]:
         assert self._optimizer is not None

@@ -26,7 +26,8 @@ from roleml.shared.waiting import poll_s
 ASK_AGAIN_S = 1.0
 #: A client that holds the GIL misses its heartbeats, and is lost like a dead one. This takes longer
 #: than the first time. A client that is lost so late in its task has the second time to return.
-MAYBE_BUSY_S, RETURN_S = 10.0, 60.0
+MAYBE_BUSY_S = 10.0
+RETURN_S = 60.0
 
 
 def messages_for(
@@ -83,7 +84,10 @@ class Answers:
     """
 
     def __init__(self, role: Role, channel: str, *, key: str = "", waits: bool = False) -> None:
-        self._role, self._channel, self._key, self._waits = role, channel, key, waits
+        self._role = role
+        self._channel = channel
+        self._key = key
+        self._waits = waits
         self._calls: dict[RoleInstanceID, _Call] = {}
         #: the messages of clients that went offline, and must be called again
         self._lost: dict[RoleInstanceID, Message] = {}
@@ -158,7 +162,8 @@ class Answers:
                 with waiting():
                     client, news, at_s = self._arrived.get(timeout=wait_s)
             except queue.Empty:
-                now, exhausted = time.monotonic(), deadline.exhausted
+                now = time.monotonic()
+                exhausted = deadline.exhausted
                 for client, by_s in list(self._return_by_s.items()):
                     if by_s <= now or exhausted:
                         yield self._give_up(client, now)
@@ -166,7 +171,8 @@ class Answers:
                     return
                 names = ", ".join(str(client) for client in sorted(self._calls))
                 deadline.report(self._role.logger, "waiting for %s of %s", self._channel, names)
-                lost, self._lost = self._lost, {}
+                lost = self._lost
+                self._lost = {}
                 self.ask(lost)
                 continue
             check_cancelled()  # if the waiting task is cancelled, so are the tasks that it has called
@@ -194,7 +200,8 @@ class Answers:
     def _take_reply(self, call: BatchCall, at_s: float) -> None:
         for client, task in call.read():
             self._arrived.put((client, task, at_s))
-        if moved := call.take_moved():
+        moved = call.take_moved()
+        if moved:
             self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
     def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
@@ -219,7 +226,10 @@ class Answers:
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
     def _take_outcome(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
-        calls = self._absent if client in self._absent else self._calls
+        if client in self._absent:
+            calls = self._absent
+        else:
+            calls = self._calls
         call = calls.get(client)
         if call is None or call.task is not task:  # the end of an earlier call of the same client
             return

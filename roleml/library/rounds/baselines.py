@@ -37,8 +37,11 @@ class Baselines:
         """`epochs` are those of a round. `names` has the name under which the result lists an actor."""
         if aggregation.updates.private or aggregation.updates.secure:
             raise option_error("baselines", "would reveal the scores of single clients, which this run hides")
-        self._aggregation, self._role, self._scores = aggregation, aggregation.role, list(scores)
-        self._epochs, self._names = epochs, names or {}
+        self._aggregation = aggregation
+        self._role = aggregation.role
+        self._scores = list(scores)
+        self._epochs = epochs
+        self._names = names or {}
         self._pool = ClientPool(self._role)
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
@@ -65,7 +68,10 @@ class Baselines:
         frozen = frozen_weights_of(model)
         if frozen is not None and frozen.record.changing:
             training["changing"] = sorted(frozen.record.changing)
-        params = dict.fromkeys(clients, self._aggregation.sent(model.get_params())) if own is None else own
+        if own is None:
+            params = dict.fromkeys(clients, self._aggregation.sent(model.get_params()))
+        else:
+            params = own
         common = {each: Message(test, {"update": params[each]}) for each in clients if each in params}
         tests = {
             "local": self._tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
@@ -117,6 +123,7 @@ class Baselines:
 def _mean(tests: Sequence[tuple[float, Mapping[str, float]]]) -> dict[str, float]:
     found = {}
     for name in dict.fromkeys(name for _, metrics in tests for name in metrics):
-        if known := [(size, each[name]) for size, each in tests if not math.isnan(each.get(name, math.nan))]:
+        known = [(size, each[name]) for size, each in tests if not math.isnan(each.get(name, math.nan))]
+        if known:
             found[name] = math.fsum(size * value for size, value in known) / sum(size for size, _ in known)
     return found

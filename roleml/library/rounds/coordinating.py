@@ -67,7 +67,9 @@ class BaseCoordinator(Role):
         participation: Participation | None = None,
     ) -> None:
         super().__init__()
-        self.algorithm, self.updates, metric = aggregation.algorithm, aggregation.updates, goal.metric or ""
+        self.algorithm = aggregation.algorithm
+        self.updates = aggregation.updates
+        metric = goal.metric or ""
         if metric.startswith(CLIENTS) and not evaluate_every:
             raise option_error("metric", f"is {metric}, which the clients measure: add 'evaluate_every'")
         if self.updates.secure and metric.endswith(DETAILS):
@@ -77,15 +79,21 @@ class BaseCoordinator(Role):
         for name, value in (("evaluate_every", evaluate_every), ("test_at_clients", test_at_clients)):
             if value and self.updates.private:
                 raise option_error(name, "would reveal more of a client than the noise hides; remove it")
-        self.rounds, self.goal, self.wait_for_lost = rounds, goal, wait_for_lost
+        self.rounds = rounds
+        self.goal = goal
+        self.wait_for_lost = wait_for_lost
         self.evaluate_every = evaluate_every
         if test_at_clients:
             BaseCoordinator.test_at_clients.put(self, True)
-        self._clients, self._merging = aggregation.pool, aggregation
+        self._clients = aggregation.pool
+        self._merging = aggregation
         self._round_runner = RoundRunner(aggregation, participation)
         self.__shortest_round_s: float | None = None
         self._round_tests = Evaluation(aggregation, scores)
-        self.__baselines = None if baselines is None else Baselines(aggregation, scores, **baselines)
+        if baselines is None:
+            self.__baselines = None
+        else:
+            self.__baselines = Baselines(aggregation, scores, **baselines)
 
         #: the progress of the current run, or of the run that was active at the last checkpoint
         self._progress: Progress | None = None
@@ -115,7 +123,8 @@ class BaseCoordinator(Role):
         if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
-        self.__finished, self.__arguments = state_dict.get("finished"), state_dict.get("arguments")
+        self.__finished = state_dict.get("finished")
+        self.__arguments = state_dict.get("arguments")
         self.__stored_scores.load_state_dict(state_dict)
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
@@ -134,7 +143,9 @@ class BaseCoordinator(Role):
 
     @property
     def _waits(self) -> bool:
-        return self.keeps_checkpoints if self.wait_for_lost is None else self.wait_for_lost
+        if self.wait_for_lost is None:
+            return self.keeps_checkpoints
+        return self.wait_for_lost
 
     def _round_key(self, number: int) -> str:
         """Return the key with which a restart replays the answers of a round, or "" without checkpoints."""
@@ -159,7 +170,8 @@ class BaseCoordinator(Role):
         """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
-            finished, self.__finished = self.__finished, None
+            finished = self.__finished
+            self.__finished = None
             if self.__arguments not in (None, arguments):
                 self._interrupted = None
             elif finished is not None and rounds > finished["rounds"]:
@@ -170,15 +182,21 @@ class BaseCoordinator(Role):
             yield
         finally:
             self._cancel_open_calls()
-            self.__last, self._progress = self._progress or Progress(), None
+            self.__last = self._progress or Progress()
+            self._progress = None
             self._running.release()
 
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
         """Run the rounds. `train` returns the next round, or the reason why the run ends."""
-        progress, reason = self.__begin_run(rounds), None
-        unmoved = None if progress.rounds_done else UnmovedWeights(self.model(), self._merging, self.logger)
+        progress = self.__begin_run(rounds)
+        reason = None
+        if progress.rounds_done:
+            unmoved = None
+        else:
+            unmoved = UnmovedWeights(self.model(), self._merging, self.logger)
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
-            if isinstance(this := train(progress), str):
+            this = train(progress)
+            if isinstance(this, str):
                 reason = this
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
@@ -206,7 +224,12 @@ class BaseCoordinator(Role):
     def _test(self, this: Round) -> None:
         """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
         validation = validation_data(self)
-        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if validation is None:
+            part = None
+            dataset = self.dataset
+        else:
+            part = "validation"
+            dataset = validation
         if dataset.implemented:
             this.result = self._test_on(dataset(), part) | this.cohort.metrics
             self.logger.info("round %d test result is: %s", this.shown, this.result)
@@ -273,7 +296,8 @@ class BaseCoordinator(Role):
         return tested
 
     def __begin_run(self, rounds: int) -> Progress:
-        progress, self._interrupted = self._interrupted, None
+        progress = self._interrupted
+        self._interrupted = None
         if progress is None:
             progress = self._progress = Progress()
             self.__stored_scores.forget()
@@ -292,14 +316,24 @@ class BaseCoordinator(Role):
     def __measure_stored(self, best: Best) -> Measurement | None:
         """Test the model of an earlier round where it was tested then. Return None if no client answers."""
         validation = validation_data(self)
-        part, dataset = (None, self.dataset) if validation is None else ("validation", validation)
+        if validation is None:
+            part = None
+            dataset = self.dataset
+        else:
+            part = "validation"
+            dataset = validation
         with self._with_model_of(best):
             with rng_state.preserved():  # the following rounds draw the numbers of an undisturbed run
-                metrics = self._test_on(dataset(), part) if dataset.implemented else {}
+                if dataset.implemented:
+                    metrics = self._test_on(dataset(), part)
+                else:
+                    metrics = {}
             if not self.__can_clients_repeat_test():
                 return metrics, {}
             at_clients = self._evaluate()
-        return (metrics | at_clients, self._round_tests.tests) if at_clients else None
+        if at_clients:
+            return (metrics | at_clients, self._round_tests.tests)
+        return None
 
     def __can_clients_repeat_test(self) -> bool:
         """Tell whether the clients measure the metric, and can test the model of an earlier round.
@@ -317,7 +351,10 @@ class BaseCoordinator(Role):
 
     def __count(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""
-        result = this.measured if self.algorithm.partial is True else this.result
+        if self.algorithm.partial is True:
+            result = this.measured
+        else:
+            result = this.result
         progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds
         progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
         this.totals = progress.totals()
@@ -337,8 +374,12 @@ class BaseCoordinator(Role):
             result = progress.best_result(private=self.updates.private)
         elif (metric := self.goal.metric) is not None:
             self.logger.warning("%s had no value in any round, so the result is the last model", metric)
-        if tested := self._test_chosen(progress):
-            step = progress.rounds_done if progress.best is None else progress.best.round + 1
+        tested = self._test_chosen(progress)
+        if tested:
+            if progress.best is None:
+                step = progress.rounds_done
+            else:
+                step = progress.best.round + 1
             self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:

@@ -29,4 +29,5 @@ class Cost:
 
     def restore(self, totals: Mapping[str, Any]) -> None:
         """Continue from the `totals` of a checkpoint."""
-        self.nbytes, self.seconds = totals[TOTAL_BYTES], totals[TOTAL_SECONDS]
+        self.nbytes = totals[TOTAL_BYTES]
+        self.seconds = totals[TOTAL_SECONDS]

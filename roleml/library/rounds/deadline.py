@@ -10,7 +10,8 @@ from typing import Literal
 from roleml.shared.errors import option_error
 
 #: the number of answers to keep, and the minimum number from which a deadline is learned
-REMEMBERED, NEEDED = 500, 5
+REMEMBERED = 500
+NEEDED = 5
 #: the ratio of the standard deviation to the median deviation, for a normal distribution
 DEVIATIONS = 1.4826
 LEAST_S = 1.0
@@ -48,7 +49,9 @@ class RoundDeadline:
         """The time limit for the next answers, or None if there is no limit."""
         if self._given != "auto":
             return self._given
-        return learned(self._seconds) if len(self._seconds) >= NEEDED else None
+        if len(self._seconds) >= NEEDED:
+            return learned(self._seconds)
+        return None
 
 
 def learned(seconds: Sequence[float]) -> float:

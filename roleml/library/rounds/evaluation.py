@@ -30,7 +30,10 @@ class Measuring:
     """The metrics of a model, with further `scores`: see `Tally`."""
 
     def __init__(self, scores: Collection[str]) -> None:
-        self.scores = [scores] if isinstance(scores, str) else list(scores)
+        if isinstance(scores, str):
+            self.scores = [scores]
+        else:
+            self.scores = list(scores)
         check_scores(self.scores)
         #: True once a client has measured a model on its part for validation
         self.clients_validate = False
@@ -69,7 +72,10 @@ class Measuring:
 
         def take(answer: Answer, part: str | None) -> None:
             size, metrics = checked_test(answer.value)
-            tally = answer.value.get("tally") if self.scores and size else None
+            if self.scores and size:
+                tally = answer.value.get("tally")
+            else:
+                tally = None
             if self.scores and size:
                 tallies.setdefault(part, Tally(self.scores)).add(tally)
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
@@ -91,7 +97,8 @@ class Measuring:
         receipts: dict[str | None, dict[Any, Any]] = {}
 
         def take(answer: Answer, part: str | None) -> None:
-            if (receipt := named(answer.value).get("receipt")) is not None:
+            receipt = named(answer.value).get("receipt")
+            if receipt is not None:
                 receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
 
         self._read(answers, take, logger)
@@ -116,10 +123,8 @@ class Measuring:
         self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
     ) -> None:
         """Pass on each answer with the part of the data that it is about. Log those that fail."""
-        arrived, errors = (
-            sorted((each for each in answers if not each.lost), key=lambda each: each.client),
-            [],
-        )
+        arrived = sorted((each for each in answers if not each.lost), key=lambda each: each.client)
+        errors = []
         for answer in arrived:
             try:
                 part = str(named(answer.result()).get("part"))
@@ -150,7 +155,8 @@ class Evaluation(Measuring):
 
     def __init__(self, aggregation: Aggregation, scores: Collection[str] = ()) -> None:
         super().__init__(scores)
-        self._aggregation, self._role = aggregation, aggregation.role
+        self._aggregation = aggregation
+        self._role = aggregation.role
 
     def read_answers(self, this: Round, progress: Progress) -> None:
         """Check the schemas that the clients of a round have reported, and count their spent privacy."""
@@ -163,7 +169,8 @@ class Evaluation(Measuring):
         if self._aggregation.algorithm.partial is True:
             return {}
         metrics = self.here(model, dataset, part)
-        if (name := failed_loss(metrics)) is not None:
+        name = failed_loss(metrics)
+        if name is not None:
             warn_once(
                 self._role.logger, f"the model of {self._role.id} has diverged: its {name} is not finite"
             )
@@ -192,7 +199,9 @@ class Evaluation(Measuring):
         """
         if self._aggregation.updates.private:
             raise ValueError("a test would reveal more of a client than the noise hides; use 'at_server'")
-        pool, sums, logger = self._aggregation.pool, self._aggregation.sums, self._role.logger
+        pool = self._aggregation.pool
+        sums = self._aggregation.sums
+        logger = self._role.logger
         message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.online() if client not in without}
         if own is not None:

@@ -19,7 +19,9 @@ class LateAnswers:
     """The calls of the previous round that are still `open`."""
 
     def __init__(self, previous: Answers, weight: float, deadline: RoundDeadline) -> None:
-        self.open, self._weight, self._deadline = previous, weight, deadline
+        self.open = previous
+        self._weight = weight
+        self._deadline = deadline
 
     def add_to(self, total: PartialSum | GroupedSums) -> None:
         """Add the answers to the previous round that have arrived since."""

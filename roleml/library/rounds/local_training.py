@@ -99,7 +99,10 @@ class LocalTrainer:
             updates: steps that a server must ask for: see `Sender`.
             client: the client's name, if the role stands for several. Random numbers depend on it.
         """
-        self._role = role if client is None else cast("Role", _StandIn(role, client))
+        if client is None:
+            self._role = role
+        else:
+            self._role = cast("Role", _StandIn(role, client))
         self.algorithms = {**ALGORITHMS, **{name_of(each): each for each in map(as_class, algorithms)}}
         """The algorithms that a server may select, by name."""
         self.updates = Sender(self._role, updates)
@@ -122,7 +125,9 @@ class LocalTrainer:
         if count_samples(data) == 0 and not self.private:
             return nothing
         answer = self._trained(model, data, request)
-        return nothing if self.passes.samples == 0 and not self.private else answer
+        if self.passes.samples == 0 and not self.private:
+            return nothing
+        return answer
 
     def update(self, model: Any, data: Any, request: Request) -> Any:
         """Train like `answer`, also without samples, and return only the update."""
@@ -133,7 +138,8 @@ class LocalTrainer:
         return answer["update"]
 
     def _trained(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
-        algorithm, sent = self.use(request.algorithm), request.update
+        algorithm = self.use(request.algorithm)
+        sent = request.update
         algorithm.require_hooks(type(model))
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
@@ -174,7 +180,10 @@ class LocalTrainer:
                 changed_frozen = {name: trained[name] for name in sorted(frozen.record.unreported)}
             trained = _completed(trained, sent, model, algorithm)
         if self.updates.summed:
-            samples = 1 if self.private else self.data_size(data, request.caller)
+            if self.private:
+                samples = 1
+            else:
+                samples = self.data_size(data, request.caller)
             receipt = self.hold(request, trained, samples, local.metrics)
             return {"update": receipt, "data_size": 1, **({} if self.private else _schema(data))}
         answer = {"update": self.updates.pack(trained, sent)}
@@ -191,7 +200,9 @@ class LocalTrainer:
             "metrics": local.metrics,
             **_schema(data),
         }
-        return answer if state is None else {**answer, "state": state}
+        if state is None:
+            return answer
+        return {**answer, "state": state}
 
     def _require_mergeable(self, frozen: FrozenRecord, algorithm: Algorithm) -> None:
         """Raise ValueError if frozen weights have changed, and the server's model would not follow them."""
@@ -242,7 +253,8 @@ class LocalTrainer:
 
     def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
         """Return the algorithm for a round. It is the one of the last round, unless `spec` is different."""
-        spec, memory = spec or Algorithm.spec, self.memory()
+        spec = spec or Algorithm.spec
+        memory = self.memory()
         if spec != memory.algorithm.spec:
             self._role.require(
                 spec["type"] in self.algorithms,
@@ -255,7 +267,9 @@ class LocalTrainer:
     def count(self, data: Any) -> int | None:
         """Return the number of samples, or None while it is unknown."""
         size = count_samples(data)
-        return self.passes.samples if size is None else size
+        if size is None:
+            return self.passes.samples
+        return size
 
     def state_dict(self) -> dict[str, Any]:
         """Return the client's state for a checkpoint, without the model."""
@@ -268,9 +282,11 @@ class LocalTrainer:
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.epoch = state_dict["current_epoch"]
-        if algorithm := state_dict.get("algorithm"):  # format 1 has neither algorithms nor steps for updates
+        algorithm = state_dict.get("algorithm")
+        if algorithm:  # format 1 has neither algorithms nor steps for updates
             self.use(algorithm["spec"]).load_state_dict(algorithm["state"])
-        if updates := state_dict.get("updates"):
+        updates = state_dict.get("updates")
+        if updates:
             self.updates.load_state_dict(updates)
             self.memory().updates = self.updates.pipeline
 
@@ -316,7 +332,8 @@ class LocalTrainer:
 
     def data_size(self, data: Any, caller: RoleInstanceID) -> int:
         """Return the number of samples for a server, or 1 if it is unknown."""
-        if (size := self.count(data)) is not None:
+        size = self.count(data)
+        if size is not None:
             return size
         if not self._warned_of_size:
             self._warned_of_size = True
@@ -336,7 +353,9 @@ class _StandIn:
     """A role under the name of a client that it stands for."""
 
     def __init__(self, role: Role, client: RoleInstanceID) -> None:
-        self._role, self.id, self.name = role, client, client.instance_name
+        self._role = role
+        self.id = client
+        self.name = client.instance_name
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._role, name)
@@ -346,7 +365,8 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
     """Yield the hyperparameters of each epoch. Raises RuntimeError if the planner has too few."""
     plan = iter(planner.make_plan(num_epochs, **options))
     for done in range(num_epochs):
-        if (hyperparams := next(plan, None)) is None:
+        hyperparams = next(plan, None)
+        if hyperparams is None:
             raise RuntimeError(
                 f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
             )
@@ -355,8 +375,13 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
 
 def names_of(model: Any) -> frozenset[Any]:
     """Return the names of a model's parameters, if they have names."""
-    own = model.params_in_place() if hasattr(type(model), "params_in_place") else model.get_params()
-    return frozenset(own) if isinstance(own, Mapping) else frozenset()
+    if hasattr(type(model), "params_in_place"):
+        own = model.params_in_place()
+    else:
+        own = model.get_params()
+    if isinstance(own, Mapping):
+        return frozenset(own)
+    return frozenset()
 
 
 def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
@@ -385,7 +410,9 @@ def _completed(
 
 def _schema(data: Any) -> dict[str, str]:
     """Return the digest of the data's classes and columns, which all clients must have in common."""
-    return {"schema": data.dataset.schema.digest} if isinstance(data, Batches) else {}
+    if isinstance(data, Batches):
+        return {"schema": data.dataset.schema.digest}
+    return {}
 
 
 def _fixed_statistics(model: Any) -> AbstractContextManager[Any]:

@@ -30,8 +30,10 @@ class MaskedSum(PartialSum):
     def __init__(self, step: ServerStep, this: Round, aggregator: Aggregator, sums: SecureSums) -> None:
         super().__init__(step, this, aggregator)
         assert self._updates.secure is not None
-        self._secure, self._sums = self._updates.secure, sums
-        self._attempts, self._is_complete = 0, False
+        self._secure = self._updates.secure
+        self._sums = sums
+        self._attempts = 0
+        self._is_complete = False
 
     def begin(self) -> None:
         super().begin()
@@ -79,7 +81,8 @@ class MaskedSum(PartialSum):
                 self._attempts -= 1  # a run with a deadline expects dropouts
             if self._attempts == ATTEMPTS or not (error.lost or error.failed or left_early):
                 raise
-            if (reason := self._updates.end(this.cohort)) is not None:
+            reason = self._updates.end(this.cohort)
+            if reason is not None:
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error
             self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
             return False
@@ -91,7 +94,8 @@ class MaskedSum(PartialSum):
         else:
             for client in total.clients:
                 self._step.leave_out(client, this)
-        self.count, self._is_complete = len(this.answers), True
+        self.count = len(this.answers)
+        self._is_complete = True
         return True
 
     def _drop_offline_clients(self) -> bool:
@@ -120,8 +124,10 @@ class MaskedSum(PartialSum):
         self._aggregator.add_mean(total.clients, merged)
         this.votes.add(others)
         this.forms = integers_in(merged, None)
-        count, weight = len(total.clients), float(total.values["weight"])
-        if warning := self._secure.coarseness(total.values, count):
+        count = len(total.clients)
+        weight = float(total.values["weight"])
+        warning = self._secure.coarseness(total.values, count)
+        if warning:
             warn_once(self._role.logger, warning)
         samples = float(total.values.get(SAMPLES, count))
         metrics = {name: mean for name, (mean, _) in means_of(total.values).items()}

@@ -29,16 +29,21 @@ class Memory(HeldTerms):
         return size_of([self.algorithm.state_dict(), self.updates.lost, self.arrays])
 
     def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
-        cls, spec, state = type(self.algorithm), self.algorithm.spec, self.algorithm.state_dict()
+        cls = type(self.algorithm)
+        spec = self.algorithm.spec
+        state = self.algorithm.state_dict()
         if state:
             self.algorithm = Algorithm()
-        lost, self.updates.lost = self.updates.lost, None
-        arrays, self.arrays = self.arrays, {}
+        lost = self.updates.lost
+        self.updates.lost = None
+        arrays = self.arrays
+        self.arrays = {}
 
         def fill(values: Any) -> None:
             if values["algorithm"]:
                 self.algorithm = make_algorithm({**spec, "type": cls})
                 self.algorithm.load_state_dict(values["algorithm"])
-            self.updates.lost, self.arrays = values["lost"], values["held"]
+            self.updates.lost = values["lost"]
+            self.arrays = values["held"]
 
         return {"algorithm": state, "lost": lost, "held": arrays}, fill

@@ -16,7 +16,8 @@ MODES: tuple[Mode, ...] = ("min", "max")
 #: the prefix of the names of metrics that the clients measured
 CLIENTS = "clients."
 #: without a server, the prefixes for the clients' own models and for their mean, as in `test_own_loss`
-OWN, MEAN_MODEL = "own_", "mean_model_"
+OWN = "own_"
+MEAN_MODEL = "mean_model_"
 #: the root of the mean squared difference between their weights and those of the mean
 DISTANCE = "distance"
 #: the suffixes of names for the distribution over the clients
@@ -75,7 +76,9 @@ def of_part(part: str | None, metrics: Mapping[str, Any]) -> dict[str, Any]:
 def plain_name(metric: str) -> str:
     """Return the name of a metric as a model reports it: `loss` for `clients.val_loss.worst`."""
     name = _without_part(metric)
-    return name.rpartition(".")[0] if name.endswith(DETAILS) else name
+    if name.endswith(DETAILS):
+        return name.rpartition(".")[0]
+    return name
 
 
 def _without_part(metric: str) -> str:
@@ -121,7 +124,8 @@ def checked_test(answer: Any) -> tuple[float, dict[str, float]]:
         raise ValueError("the answer has no 'metrics'")  # noqa: TRY004  # a client's value, not an argument
     numbers = {str(name): as_number(value) for name, value in answer["metrics"].items()}
     metrics = {name: float(value) for name, value in numbers.items() if isinstance(value, int | float)}
-    if (name := failed_loss(metrics)) is not None:
+    name = failed_loss(metrics)
+    if name is not None:
         raise ValueError(f"the metric {name!r} is {metrics[name]}")
     return sample_count(answer), metrics
 
@@ -151,7 +155,8 @@ def summary(
         given = [
             (size, metrics[name]) for size, metrics in tests if not math.isnan(metrics.get(name, math.nan))
         ]
-        prefix, mode = f"{CLIENTS}{name}", mode_of(name)
+        prefix = f"{CLIENTS}{name}"
+        mode = mode_of(name)
         if not given:
             found |= {prefix: math.nan, f"{prefix}.count": 0}
             continue
@@ -162,9 +167,15 @@ def summary(
         found |= {prefix: float(mean), f"{prefix}.q1": float(q1), f"{prefix}.median": float(middle)}
         found |= {f"{prefix}.q3": float(q3), f"{prefix}.count": len(values)}
         if mode is not None:
-            found[f"{prefix}.worst"] = max(values) if mode == "min" else min(values)
+            if mode == "min":
+                found[f"{prefix}.worst"] = max(values)
+            else:
+                found[f"{prefix}.worst"] = min(values)
             if part_of(name) == "test":
-                found[f"{prefix}.best"] = min(values) if mode == "min" else max(values)
+                if mode == "min":
+                    found[f"{prefix}.best"] = min(values)
+                else:
+                    found[f"{prefix}.best"] = max(values)
     return found
 
 

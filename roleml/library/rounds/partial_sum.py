@@ -41,9 +41,12 @@ class PartialSum:
     def __init__(self, step: ServerStep, this: Round, aggregator: Aggregator) -> None:
         self.round = this
         """The record of the round: who is in the sum, who is not and why, and the bytes."""
-        self._step, self._aggregator = step, aggregator
-        self._role, self._entries = step.role, step.entries
-        self._algorithm, self._updates = step.algorithm, step.updates
+        self._step = step
+        self._aggregator = aggregator
+        self._role = step.role
+        self._entries = step.entries
+        self._algorithm = step.algorithm
+        self._updates = step.updates
         self.count = 0
         """The number of updates in the sum."""
         #: the late answers that `round.late_answers` lacks, since it has another one of the same client
@@ -66,11 +69,18 @@ class PartialSum:
 
         If `clients` is a mapping, it has further options for each client.
         """
-        this, own = self.round, clients if isinstance(clients, Mapping) else dict.fromkeys(clients, options)
+        this = self.round
+        if isinstance(clients, Mapping):
+            own = clients
+        else:
+            own = dict.fromkeys(clients, options)
         if not own:
             return {}
         state = self._algorithm.state()
-        payloads = {"update": this.sent} if state is None else {"update": this.sent, "state": state}
+        if state is None:
+            payloads = {"update": this.sent}
+        else:
+            payloads = {"update": this.sent, "state": state}
         common = dict(self._algorithm.options())
         if self._updates:
             applied_options(self._role).add("updates")
@@ -111,7 +121,8 @@ class PartialSum:
                 `late_weight`; or that weight is invalid, or the aggregation has no `late_answers`.
             RuntimeError: the sum has become a model.
         """
-        this, client = self.round, answer.client
+        this = self.round
+        client = answer.client
         self._require_open()
         if late_weight is None and client in this.answers:
             raise ValueError(
@@ -183,13 +194,15 @@ class PartialSum:
             ValueError: the sums are for different models or have a client in common; or see `to_message`.
         """
         self._require_open()
-        this, mean = self.round, self._mean()
+        this = self.round
+        mean = self._mean()
         given: Any = other.to_message() if isinstance(other, PartialSum) else other
         if not isinstance(given, Mapping) or "terms" not in given:
             raise ValueError("this is not a sum; pass a PartialSum, or the result of its 'to_message'")
         if given["terms"] != self._terms:
             raise ValueError("the sums have different models, algorithms, steps or weights; begin both alike")
-        if twice := this.answers.keys() & given["answers"].keys():
+        twice = this.answers.keys() & given["answers"].keys()
+        if twice:
             raise ValueError(f"{min(twice)} is in both sums; give each client to one of them")
         if given["late_answers"] and not self._step.late_answers:
             raise ValueError("the other sum has late answers; make this Aggregation with 'late_answers=True'")
@@ -221,7 +234,8 @@ class PartialSum:
             ValueError: the merger or a step needs all updates in one place.
             RuntimeError: the sum has noise, and has become a model.
         """
-        this, mean = self.round, self._mean()
+        this = self.round
+        mean = self._mean()
         if self._updates.private:
             self._require_open()
             self._is_passed_on = True
@@ -246,7 +260,8 @@ class PartialSum:
         terms: dict[str, list[tuple[float, float]]] = {}
         for answer in self._answers():
             for name, value in named(answer.get("metrics")).items():
-                if isinstance(value := as_number(value), int | float) and math.isfinite(value):
+                value = as_number(value)
+                if isinstance(value, int | float) and math.isfinite(value):
                     terms.setdefault(name, []).append((answer["data_size"] or 1.0, value))
         return {
             name: math.fsum(size * value for size, value in each) / math.fsum(size for size, _ in each)
@@ -278,7 +293,9 @@ class PartialSum:
             known = max(self.round.cohort.known - len(self._step.empty), len(self.round.answers))
         changed_frozen = self._merge_changed_frozen()
         params = self._step.next_model(self.round, known, self._aggregator)
-        return {**params, **changed_frozen} if changed_frozen else params
+        if changed_frozen:
+            return {**params, **changed_frozen}
+        return params
 
     def _merge_changed_frozen(self) -> dict[str, Any]:
         """Return the mean of the frozen weights that clients have begun to change, and free their values."""
@@ -313,7 +330,8 @@ class PartialSum:
             return False
         if answer.client in self.round.asked and not self._updates.private:  # noise needs certainty
             return False
-        before, sent = answer.message.payloads.get("update"), self.round.sent
+        before = answer.message.payloads.get("update")
+        sent = self.round.sent
         if before is not sent and isinstance(before, Mapping) and isinstance(sent, Mapping):
             before = {name: before.get(name) for name in sent}  # without second names of tied weights
         return before is not None and before is not sent and digest_of(before) != digest_of(sent)
@@ -348,16 +366,22 @@ class PartialSum:
             others: dict[str, Any] = {}
             if not self._is_own(rest):
                 merged, others = self._split(update, answer.message.payloads["update"], late_weight)
-            weight = 1.0 if self._updates.private else rest["data_size"]
+            if self._updates.private:
+                weight = 1.0
+            else:
+                weight = rest["data_size"]
             rest["weight"] = self._aggregator.add(answer.client, merged, weight)
             if rest["weight"] and late_weight is None:
                 this.votes.add(others)
                 this.forms = integers_in(merged, this.forms)
-        return rest if update is not None and rest["weight"] else None
+        if update is not None and rest["weight"]:
+            return rest
+        return None
 
     def _take_summed(self, client: RoleInstanceID, rest: dict[str, Any]) -> dict[str, Any]:
         """Record an answer that a group trainer has checked. With the first one, merge the group's sum."""
-        this, summed = self.round, rest.pop("update")
+        this = self.round
+        summed = rest.pop("update")
         if summed.pending:
             self._aggregator.add_sum(summed.weights, summed.pending[0]["parts"])
             total = summed.pending.pop()
@@ -373,9 +397,15 @@ class PartialSum:
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
         """Log a failure. Of the clients that raise the same error in a round, two get a warning."""
-        this, log, cause = self.round, self._role.logger, str(reason).replace(str(client), "")
-        before = this.causes[cause] if isinstance(reason, HandlerError) else 0
-        this.failed[client], this.causes[cause] = str(reason), before + 1
+        this = self.round
+        log = self._role.logger
+        cause = str(reason).replace(str(client), "")
+        if isinstance(reason, HandlerError):
+            before = this.causes[cause]
+        else:
+            before = 0
+        this.failed[client] = str(reason)
+        this.causes[cause] = before + 1
         if before == 1:
             text = "round %d continues without %s, and without any other client that has the same error"
             log.warning(text, this.shown, client)
@@ -408,7 +438,8 @@ class PartialSum:
         Raises:
             ValueError: the parameters do not fit the server's model, or the rest is invalid.
         """
-        this, answer = self.round, given.result()
+        this = self.round
+        answer = given.result()
         if not isinstance(answer, Mapping) or "update" not in answer:
             raise ValueError("the answer has no 'update'")
         rest = {name: value for name, value in answer.items() if name != "update"}
@@ -453,7 +484,8 @@ class PartialSum:
         if changed and self._step.described_model is None:
             raise changed_frozen_error(changed, "an aggregator without a model, as in a hierarchy,")
         first_values = self._entries.sent(first_frozen_values(self._step.described_model))
-        if unknown := sorted(map(str, changed.keys() - first_values.keys() - sent.keys())):
+        unknown = sorted(map(str, changed.keys() - first_values.keys() - sent.keys()))
+        if unknown:
             raise ValueError(f"the answer has {some_of(unknown)}, which the server's model has not frozen")
         unchanged = {name: value for name, value in first_values.items() if name in sent}
         values = {**unchanged, **changed, **update}

@@ -96,7 +96,8 @@ class ClientPool(Clients):
                     break
             if len(failed) == len(messages):
                 warn_that_all_failed(self._role, channel, failed)
-            if late := answers.missing:
+            late = answers.missing
+            if late:
                 names = ", ".join(map(str, sorted(late)[:5])) + ", ..." * (len(late) > 5)
                 self._role.logger.info("no longer waiting for %s of %s", channel, names)
 

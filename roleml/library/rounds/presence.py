@@ -30,7 +30,8 @@ class Clients:
     """The members of a relationship of a role's actor. `ClientPool` also asks them."""
 
     def __init__(self, role: Role, relationship: str = CLIENT) -> None:
-        self._role, self._relationship = role, relationship
+        self._role = role
+        self._relationship = relationship
         self._lock = threading.Condition()
         self._away: set[RoleInstanceID] = set()
         self._joined_s = -math.inf
@@ -76,7 +77,8 @@ class Clients:
         Raises:
             TaskCancelledError: the waiting task was cancelled.
         """
-        departures, task = self._departures, current_cancellation.get()
+        departures = self._departures
+        task = current_cancellation.get()
         if task is not None and task is not self._waiter:
             self._waiter = task
             task.when_cancelled(self._wake)
@@ -102,19 +104,31 @@ class Clients:
 
     def wait_for(self, number: int | None = None, logger: logging.Logger | None = None) -> None:
         """Wait until this many clients are online; by default all, except those that start too late."""
-        deadline, began_s = Deadline(), time.monotonic()
+        deadline = Deadline()
+        began_s = time.monotonic()
         while True:
-            arrivals, clients, away = self.arrivals, self.all(), self.away()
+            arrivals = self.arrivals
+            clients = self.all()
+            away = self.away()
             unknown = self._role.base.unconfirmed(self._role.name, self._relationship) - away
             there = len(clients - away - unknown)
             wanted = len(clients) if number is None else number
-            since_s = max(self._joined_s, began_s) if unknown else self._joined_s
-            left_s = since_s + START_S - time.monotonic() if number is None else math.inf
+            if unknown:
+                since_s = max(self._joined_s, began_s)
+            else:
+                since_s = self._joined_s
+            if number is None:
+                left_s = since_s + START_S - time.monotonic()
+            else:
+                left_s = math.inf
             if there >= wanted or left_s <= 0:
                 return
             deadline.report(
                 logger or self._role.logger, "waiting for clients: %d of %d are online", there, wanted
             )
-            look_s = max(UNKNOWN_EVERY_S, deadline.waited_s / 4) if unknown else math.inf
+            if unknown:
+                look_s = max(UNKNOWN_EVERY_S, deadline.waited_s / 4)
+            else:
+                look_s = math.inf
             # each client that is missing has to arrive
             self.wait(arrivals + wanted - there - 1, min(left_s, look_s, poll_s(LOOK_EVERY_S)))

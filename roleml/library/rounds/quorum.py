@@ -31,7 +31,10 @@ class Quorum:
         late: LateAnswers,
         deadline: RoundDeadline,
     ) -> None:
-        self.total, self.pool, self.answers, self.late = total, pool, answers, late
+        self.total = total
+        self.pool = pool
+        self.answers = answers
+        self.late = late
         self._deadline = deadline
         self.reached = False
 

@@ -37,7 +37,10 @@ def sizes(
                 "enough", "is not possible with 'sampling: poisson', since quick clients would win"
             )
         return members * clients, members, 0
-    asked = share_of(members, clients) if isinstance(clients, float) else clients
+    if isinstance(clients, float):
+        asked = share_of(members, clients)
+    else:
+        asked = clients
     if not 0 < asked <= members:
         raise option_error("clients", f"is {clients}, and the relationship 'client' has {members} members")
     numbers = []

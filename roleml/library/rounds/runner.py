@@ -84,7 +84,10 @@ class RoundRunner:
             stretch: a factor for the deadline.
         """
         self.waits = waits
-        self._keys = itertools.repeat(keys) if isinstance(keys, str) else keys
+        if isinstance(keys, str):
+            self._keys = itertools.repeat(keys)
+        else:
+            self._keys = keys
         self._retry = {"attempt": attempt, "stretch": stretch}
         self._draws = random.Random(f"{self._role.ctx.seed}/{self._role.id}/{number}/{attempt}")
         self._cohort = None

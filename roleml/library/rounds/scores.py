@@ -29,7 +29,8 @@ _STEP = 1 / 512
 _KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
 #: In a secure sum, all clients need the same bins for the AUC: this many on each side of even odds, each a
 #: step of asinh(log-odds).
-_BINS, _BIN_STEP = 1024, 1 / 128
+_BINS = 1024
+_BIN_STEP = 1 / 128
 _MOST_CLASSES = 100_000
 #: the share of a sum of squares that may be an error of rounding
 _ROUNDING = 1e-14
@@ -62,7 +63,10 @@ class Tally:
                 "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
             )
         of_classes = partial(self._add_classes, ignored=getattr(model, "ignore_index", None))
-        add = self._add_numbers if set(self._names) <= set(OF_NUMBERS) else of_classes
+        if set(self._names) <= set(OF_NUMBERS):
+            add = self._add_numbers
+        else:
+            add = of_classes
         for x, y in data:
             if len(y):
                 add(as_array(model.scores(x)).astype(float), as_array(y))
@@ -104,7 +108,10 @@ class Tally:
 
     def scores(self) -> dict[str, Any]:
         """Return the scores by name, or `{}` without samples."""
-        found = self._of_classes() if self._tables["classes"] else self._of_numbers()
+        if self._tables["classes"]:
+            found = self._of_classes()
+        else:
+            found = self._of_numbers()
         return {name: found[name] for name in self._names if name in found}
 
     def _add_numbers(self, predicted: Array, y: Array) -> None:
@@ -120,14 +127,17 @@ class Tally:
             raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts numbers")
         if chances.size == len(y):
             chances = np.column_stack([1 - chances.ravel(), chances.ravel()])
-        y = y.reshape(chances.shape) if y.size == chances.size else y  # a mask may lack its one channel
+        # a mask may lack its one channel
+        if y.size == chances.size:
+            y = y.reshape(chances.shape)
         if (
             y.shape == chances.shape
             and y.shape[1] > 1
             and np.allclose(chances.sum(axis=1), 1, rtol=0, atol=1e-9)
         ):
             y = y.argmax(axis=1)  # one class, as a probability for each
-        size, several = chances.shape[1], y.shape == chances.shape
+        size = chances.shape[1]
+        several = y.shape == chances.shape
         chances = np.nan_to_num(np.moveaxis(chances, 1, -1).reshape(-1, size))
         self._tables["classes"][size,] += len(y)
         if several:
@@ -137,7 +147,8 @@ class Tally:
             counted = (
                 (y.ravel() >= 0) & (y.ravel() < size) & (y.ravel() != ignored)
             )  # a loss may ignore a label
-            chances, y = chances[counted], y.ravel()[counted]
+            chances = chances[counted]
+            y = y.ravel()[counted]
             true = y[:, None] == np.arange(size)
             self._add("pairs", y, chances.argmax(axis=1))
         if "auc" in self._names:
@@ -150,7 +161,8 @@ class Tally:
             self._tables[name][key] += count
 
     def _of_numbers(self) -> dict[str, Any]:
-        if not (sums := self._tables["sums"]):
+        sums = self._tables["sums"]
+        if not sums:
             return {}
         targets = sorted({target for _, target in sums})
         count, absolute, squared, y, y2 = np.array([[sums[at, each] for each in targets] for at in range(5)])
@@ -167,18 +179,25 @@ class Tally:
         every = range(size)
         if pairs:
             confusion = np.array([[pairs.get((true, said), 0) for said in every] for true in every], int)
-            right, samples, predicted = confusion.diagonal(), confusion.sum(axis=1), confusion.sum(axis=0)
+            right = confusion.diagonal()
+            samples = confusion.sum(axis=1)
+            predicted = confusion.sum(axis=0)
         else:
             confusion = np.array(
                 [[[hits[at, true, said] for said in (0, 1)] for true in (0, 1)] for at in every], int
             )
-            right, samples, predicted = confusion[:, 1, 1], confusion[:, 1].sum(1), confusion[..., 1].sum(1)
+            right = confusion[:, 1, 1]
+            samples = confusion[:, 1].sum(1)
+            predicted = confusion[..., 1].sum(1)
         by_class = {
             "precision": right / np.maximum(predicted, 1),
             "recall": right / np.maximum(samples, 1),
             "f1": 2 * right / np.maximum(samples + predicted, 1),
         }
-        counted = [1] if pairs and size == 2 else np.flatnonzero(samples + predicted).tolist()
+        if pairs and size == 2:
+            counted = [1]
+        else:
+            counted = np.flatnonzero(samples + predicted).tolist()
         areas = self._areas()
         return {
             **{name: _mean(values[counted]) for name, values in by_class.items()},
@@ -213,4 +232,6 @@ def _is_table(item: tuple[Any, Any]) -> bool:
 
 
 def _mean(values: Any) -> float:
-    return float(np.mean(values)) if len(values) else math.nan
+    if len(values):
+        return float(np.mean(values))
+    return math.nan

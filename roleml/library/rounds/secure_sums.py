@@ -72,7 +72,9 @@ class SecureSums:
             timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
             pool: the role's clients. Without it, the role reports their changes to `record`.
         """
-        self._role, self.threshold, self.timeout_s = role, threshold, timeout_s
+        self._role = role
+        self.threshold = threshold
+        self.timeout_s = timeout_s
         self._pool = pool or ClientPool(role)
         self.deadline_s: float | None = None
         """The deadline of the rounds, if any. It also ends each phase, whose stragglers count as lost."""
@@ -120,7 +122,8 @@ class SecureSums:
     def _add_up(
         self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total, at_least: int = 0
     ) -> Total:
-        receipts, wanted = {}, fields_of(like or {})
+        receipts = {}
+        wanted = fields_of(like or {})
         for name, answer in answers.items():
             try:
                 receipts[name] = checked_receipt(answer, wanted)
@@ -129,7 +132,9 @@ class SecureSums:
         try:
             self._run(receipts, max(self.threshold, at_least), total)
         except TooFewClientsError as error:
-            error.lost, error.failed, error.nbytes = total.lost, total.failed, total.nbytes
+            error.lost = total.lost
+            error.failed = total.failed
+            error.nbytes = total.nbytes
             raise
         for client in total.clients:
             total.lost.discard(client)
@@ -140,20 +145,24 @@ class SecureSums:
         require_cryptography()
         from roleml.library.secure.server import ServerSide
 
-        server, warn = ServerSide(receipts, threshold), partial(warn_once, self._role.logger)
+        server = ServerSide(receipts, threshold)
+        warn = partial(warn_once, self._role.logger)
         if not server.signed:
             warn(UNSIGNED)
-        if rare := {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}:
+        rare = {each for receipt in receipts.values() for each in receipt.fields} - {*server.plan.fields}
+        if rare:
             names = ", ".join(sorted({repr(each.name) for each in rare}))
             warn(f"the secure sum leaves out {names}, which not all clients have in the same shape")
         for phase in server.phases():
-            messages, message = {}, Message({}, {})
+            messages = {}
+            message = Message({}, {})
             for name, request in phase.requests.items():
                 if request is not message.payloads:  # clients with the same message share an upload
                     message = Message({"phase": phase.name}, request)
                 messages[RoleInstanceID.of(name)] = message
             self._exchange(CHANNEL, messages, phase.take, total)
-        total.values, total.clients = server.result(), sorted(map(RoleInstanceID.of, server.survivors))
+        total.values = server.result()
+        total.clients = sorted(map(RoleInstanceID.of, server.survivors))
 
     def _exchange(
         self,
@@ -163,7 +172,8 @@ class SecureSums:
         total: Total,
     ) -> None:
         """Call the clients, and pass on their answers as they arrive. Record those that give none."""
-        last, nbytes = None, 0
+        last = None
+        nbytes = 0
         for message in messages.values():
             if message is not last:
                 nbytes = _size(message.payloads)

@@ -27,7 +27,10 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
     Only one thread can use these generators at a time. So the first step of each kind of model runs alone,
     and later ones run side by side unless it has drawn a number, or the model may begin to draw later.
     """
-    kind = _kind(model, data) if role.ctx.seeded else None
+    if role.ctx.seeded:
+        kind = _kind(model, data)
+    else:
+        kind = None
     if kind is None or not _draws.get(kind, True):
         yield
         return

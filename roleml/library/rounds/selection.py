@@ -28,7 +28,9 @@ def select_from_pool(
     Raises:
         RuntimeError: too many clients have failed.
     """
-    deadline, pool, this = Deadline(), quorum.pool, quorum.total.round
+    deadline = Deadline()
+    pool = quorum.pool
+    this = quorum.total.round
     while True:
         arrivals = pool.arrivals
         quorum.late.add_to(quorum.total)

@@ -35,7 +35,10 @@ class ServerStep:
     """The rules that all sums of a server share, and the step from a sum to the next model."""
 
     def __init__(self, role: Role, algorithm: Algorithm, updates: Pipeline, late_answers: bool) -> None:
-        self.role, self.algorithm, self.updates, self.late_answers = role, algorithm, updates, late_answers
+        self.role = role
+        self.algorithm = algorithm
+        self.updates = updates
+        self.late_answers = late_answers
         updates.merges = True
         self.entries = Entries()
         self.described_model: Any = None
@@ -131,4 +134,6 @@ class ServerStep:
             **named(proposal),
             **aggregator.step({name: before[name] for name in trained}, trained),
         }
-        return after if isinstance(proposal, Mapping) else list(after.values())
+        if isinstance(proposal, Mapping):
+            return after
+        return list(after.values())

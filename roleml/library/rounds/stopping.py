@@ -94,14 +94,20 @@ class Progress(Cost):
         """Return the metrics of the best round. All rounds have cost privacy, also those after that one."""
         assert self.best is not None
         last = self.result or {}
-        spent = {"epsilon": last["epsilon"]} if private and "epsilon" in last else {}
-        spent = {"epsilon": self.epsilon, **spent} if self.epsilon else spent
+        if private and "epsilon" in last:
+            spent = {"epsilon": last["epsilon"]}
+        else:
+            spent = {}
+        if self.epsilon:
+            spent = {"epsilon": self.epsilon, **spent}
         return {**self.best.metrics, **spent, "round": self.best.round}
 
     def leave_best(self, model: Any, *, private: bool) -> dict[str, Any] | None:
         """Give a model the parameters of the best round, if there is one. Return the metrics of the model."""
         if self.best is None:
-            return (self.result or {}) if self.rounds_done else None
+            if self.rounds_done:
+                return self.result or {}
+            return None
         model.set_params(self.best.params)
         return self.best_result(private=private)
 
@@ -182,7 +188,8 @@ class Goal:
         if self.metric is None:
             return
         key = self._key_in(measured)
-        value, number = as_number(measured.get(key)), progress.rounds_done - 1
+        value = as_number(measured.get(key))
+        number = progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
         if not isinstance(value, int | float):
@@ -193,7 +200,8 @@ class Goal:
             hint = did_you_mean(self.metric, measured)
             from roleml.library.rounds.scores import SCORES  # needs NumPy, unlike `roleml runs`
 
-            if (name := plain_name(self.metric)) in SCORES:
+            name = plain_name(self.metric)
+            if name in SCORES:
                 hint += f"; to measure it, add 'scores: [{name}]'"
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")
         if progress.first_test is None:
@@ -221,30 +229,52 @@ class Goal:
         """Return the name that the metric has in a test: `val_accuracy` for `accuracy`, if there is one."""
         metric = self.metric or ""
         (validated,) = of_part("validation", {metric: None})
-        return validated if validated in measured else metric
+        if validated in measured:
+            return validated
+        return metric
 
     def _choose(self, progress: Progress, new: Best, key: str) -> None:
         """Compare a round with the candidates: the best with all clients, and a later one with fewer."""
         candidates = sorted(filter(None, [progress.best, progress.runner_up]), key=lambda each: each.round)
-        full, leader = (candidates[0], candidates[-1]) if candidates else (new, new)
+        if candidates:
+            full = candidates[0]
+            leader = candidates[-1]
+        else:
+            full = new
+            leader = new
         if new.covers(full):
             is_first = full is new or not full.covers(new)
             wins = is_first or self._is_better(new.value, full.value)
-            progress.full_tests, progress.partial_tests = 1 if is_first else progress.full_tests + 1, 0
+            if is_first:
+                progress.full_tests = 1
+            else:
+                progress.full_tests = progress.full_tests + 1
+            progress.partial_tests = 0
             full = leader = _kept(new, key) if wins else full
         else:
             progress.partial_tests += 1
             wins = self._beats(new, leader, key)
             leader = _kept(new, key) if wins else leader
-        progress.last_better = new.round if wins else progress.last_better
-        best, other = (leader, full) if progress.partial_tests > progress.full_tests else (full, leader)
-        progress.best, progress.runner_up = best, None if other is best else other
+        if wins:
+            progress.last_better = new.round
+        if progress.partial_tests > progress.full_tests:
+            best = leader
+            other = full
+        else:
+            best = full
+            other = leader
+        progress.best = best
+        if other is best:
+            progress.runner_up = None
+        else:
+            progress.runner_up = other
 
     def _beats(self, new: Best, old: Best, key: str) -> bool:
         """Compare two rounds on their common clients. If their numbers are unknown, the later round wins."""
         if new.covers(old) and old.covers(new):
             return self._is_better(new.value, old.value)
-        ours, theirs = new.tests or {}, old.tests or {}
+        ours = new.tests or {}
+        theirs = old.tests or {}
         common = sorted(ours.keys() & theirs.keys())
         value, than = (self._value([tests[client] for client in common], key) for tests in (ours, theirs))
         return self._is_better(value, than)
@@ -267,9 +297,15 @@ class Goal:
         best = progress.best
         if best is not None and self.target is not None and not self._is_better(self.target, best.value):
             return f"{self.metric} is {best.value:g}, and the target {self.target:g}"
-        last_better = progress.first_test if best is None else max(best.round, progress.last_better or 0)
+        if best is None:
+            last_better = progress.first_test
+        else:
+            last_better = max(best.round, progress.last_better or 0)
         if last_better is not None and self.patience is not None:
-            last_test = progress.rounds_done - 1 if progress.last_test is None else progress.last_test
+            if progress.last_test is None:
+                last_test = progress.rounds_done - 1
+            else:
+                last_test = progress.last_test
             since = last_test - last_better
             if since >= self.patience:
                 return f"{self.metric} " + (
@@ -284,7 +320,9 @@ class Goal:
     def _is_better(self, value: float, than: float) -> bool:
         if math.isnan(than):
             return True
-        return value < than if self.mode_of(self.metric or "") == "min" else value > than
+        if self.mode_of(self.metric or "") == "min":
+            return value < than
+        return value > than
 
 
 def _tests_with(key: str, tests: Tests) -> dict[str, Any]:

@@ -45,11 +45,19 @@ def intervals_of(
         name: each for name, each in metrics.items() if isinstance(each, float) and math.isfinite(each)
     }
     is_grouped = has_groups(data)
-    predictions = _predictions(model, data) if is_grouped or numbers.keys() - {"accuracy"} else None
+    if is_grouped or numbers.keys() - {"accuracy"}:
+        predictions = _predictions(model, data)
+    else:
+        predictions = None
     if predictions is None:
-        return {} if is_grouped else interval_of_accuracy(metrics, count_samples(data) or 0)
+        if is_grouped:
+            return {}
+        return interval_of_accuracy(metrics, count_samples(data) or 0)
     samples = len(predictions[1])
-    groups = _groups_in_order(data) if is_grouped else np.arange(samples)
+    if is_grouped:
+        groups = _groups_in_order(data)
+    else:
+        groups = np.arange(samples)
     if groups is None or len(groups) != samples or groups.max() == 0:
         return {}
     counted = {name: numbers[name] for name in scores if name in numbers}
@@ -76,7 +84,10 @@ def has_groups(data: Any) -> bool:
 
 def _group_keys(data: Any) -> Array | None:
     """Return the key of each sample's group, for a `Share` or a loader of one. None without groups."""
-    share = data if isinstance(data, Share) else getattr(data, "dataset", None)
+    if isinstance(data, Share):
+        share = data
+    else:
+        share = getattr(data, "dataset", None)
     if not isinstance(share, Share) or share.data is None or share.data.source.groups is None:
         return None
     return np.asarray(share.data.source.groups[share.indices])
@@ -97,7 +108,9 @@ def interval_of_accuracy(
     """Return the ends of the interval of an accuracy, which needs only the number of samples."""
     share = metrics.get(name)
     is_share = isinstance(share, float) and 0 <= share <= 1
-    return _named({name: of_share(metrics[name], samples)}) if is_share and samples else {}
+    if is_share and samples:
+        return _named({name: of_share(metrics[name], samples)})
+    return {}
 
 
 def _named(intervals: Mapping[str, Interval]) -> dict[str, float]:
@@ -108,7 +121,9 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
     """Return the scores and the labels, with a row for each sample. None if they have no such form."""
     if not isinstance(model, Scoring):
         return None
-    scores, labels, size = [], [], 0
+    scores = []
+    labels = []
+    size = 0
     try:
         for x, y in data:
             if len(y):
@@ -122,7 +137,9 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
         logger.info("the loss has no confidence interval, as the batches are not plain (x, y): %s", error)
         return None
     has_row_for_each = count_samples(data) in (None, len(found[1]))  # else time may be the first dimension
-    return found if len(found[1]) > 1 and has_row_for_each else None
+    if len(found[1]) > 1 and has_row_for_each:
+        return found
+    return None
 
 
 def _losses(scores: Array, labels: Array) -> Iterator[Array]:
@@ -185,8 +202,12 @@ def _of_grouped_accuracy(accuracy: float, hits: Array, groups: Array) -> Interva
 
 
 def _of_losses(mean: float, losses: Array) -> Interval:
-    count, deviation = len(losses), losses.std(ddof=1)
-    skew = (((losses - losses.mean()) / deviation) ** 3).mean() if deviation else 0.0
+    count = len(losses)
+    deviation = losses.std(ddof=1)
+    if deviation:
+        skew = (((losses - losses.mean()) / deviation) ** 3).mean()
+    else:
+        skew = 0.0
     low, high = of_mean(mean, deviation / math.sqrt(count), count - 1, skew / math.sqrt(count))
     return max(low, 0.0), high
 
@@ -206,11 +227,15 @@ def _of_scores(
                 wider = student(folds - 1) / student(len(labels))
                 variance = max(value * (1 - value), 1 / len(labels))
                 candidates.append(of_share(value, variance / (error * wider) ** 2))
-            if intervals := [each for each in candidates if each is not None]:
+            intervals = [each for each in candidates if each is not None]
+            if intervals:
                 found[name] = min(low for low, _ in intervals), max(high for _, high in intervals)
         elif error > 0:  # a perfect score does not tell its error
             low, high = of_mean(value, error, folds - 1)
-            found[name] = (low, min(high, 1.0)) if name == "r2" else (max(low, 0.0), high)
+            if name == "r2":
+                found[name] = (low, min(high, 1.0))
+            else:
+                found[name] = (max(low, 0.0), high)
     return found
 
 
@@ -219,7 +244,8 @@ def _jackknife_errors(
 ) -> dict[str, float]:
     """Return standard errors from the scores without each of several random folds of whole groups."""
     fold = (np.random.default_rng(0).permutation(int(groups.max()) + 1) % folds)[groups]
-    labels = labels.ravel() if labels.shape[1] == 1 else labels
+    if labels.shape[1] == 1:
+        labels = labels.ravel()
     model = SimpleNamespace(scores=lambda given: given, ignore_index=ignored)
     rests = [
         Tally(names).count(model, [(scores[fold != each], labels[fold != each])]).scores()
@@ -239,12 +265,17 @@ def _from_class_sizes(
     """
     true, predicted = _class_indicators(scores, labels)
     if scores.shape[1] == 2 and (labels.shape[1] == 1 or are_distributions(scores)):
-        true, predicted, scores = true[:, 1:], predicted[:, 1:], scores[:, 1:]  # only the second class counts
+        # only the second class counts
+        true = true[:, 1:]
+        predicted = predicted[:, 1:]
+        scores = scores[:, 1:]
     if name == "auc":
         is_ranked = true.any(axis=0) & ~true.all(axis=0)
         positives = _effective_size(true & is_ranked, scores, groups)
         negatives = _effective_size(~true & is_ranked, scores, groups)
-        return of_auc(value, positives, negatives) if positives else None
+        if positives:
+            return of_auc(value, positives, negatives)
+        return None
     hits = true == predicted
     if name == "f1":
         # F1 is a function of the share of hits among the samples that are in the class, or predicted in it
@@ -254,7 +285,9 @@ def _from_class_sizes(
         low, high = of_share(value / (2 - value), size)
         return 2 * low / (1 + low), 2 * high / (1 + high)
     size = _effective_size(predicted if name == "precision" else true, hits, groups)
-    return of_share(value, size) if size else None
+    if size:
+        return of_share(value, size)
+    return None
 
 
 def _effective_size(members: Array, values: Array, groups: Array) -> float:

@@ -57,8 +57,8 @@ def config_of(architecture, **options):
         (("hierarchy", {"aggregators": {"a": {"label": "east"}}}), {}, "only standing devices have labels"),
         (("hierarchy", {"aggregators": 3}), {"algorithm": "median"}, "a group has 2 clients"),
         (("hierarchy", {"aggregators": 6}), {"updates": "secure-sum"}, "a group has 1 client"),
-        ("hierarchy", {"algorithm": "median", "updates": "secure-sum"}, "a robust merger compares whole"),
-        ("hierarchy", {"algorithm": "median", "updates": "random-k"}, "a robust merger compares whole"),
+        ("hierarchy", {"algorithm": "median", "updates": "secure-sum"}, "needs single updates"),
+        ("hierarchy", {"algorithm": "median", "updates": "random-k"}, "CoordinateMedian cannot compare"),
         ("hierarchy", {"epsilon": 8}, "'epsilon' is 8, which does not work in hierarchy"),
         (
             "hierarchy",
