@@ -187,8 +187,7 @@ class _CoordinatorCheck:
             if warning is not None:
                 self._check.warn(aggregator.path, warning, Code.ROUNDS)
         if issubclass(cls, MultiKrum):
-            krum_class: type[MultiKrum] = cls
-            krum = self._call_or_report(aggregator, partial(krum_class, **merger.constructor_args))
+            krum: Any = self._call_or_report(aggregator, partial(cls, **merger.constructor_args))
             if krum is None:
                 return False
             if cohort.at_least < krum.least:

@@ -69,7 +69,7 @@ class Async(Architecture):
     }
 
     def sizes(self, clients: int, per_round: int | float | None, least: int) -> tuple[int, int, int]:
-        """Return the number of updates in a round, the concurrency, and the size of the buffer."""
+        """Return the updates in a round, the concurrency and the buffer size. The merger needs `least`."""
         if isinstance(per_round, float):
             each = max(1, share_of(clients, per_round))
         else:
@@ -142,6 +142,7 @@ class BufferedServer(Coordinator):
         self._versions: dict[RoleInstanceID, int] = {}
 
     def train_round(self, this: Round) -> None:
+        """Fill the buffer and step, until the round has merged its number of updates."""
         known = max(1, len(self.pool.all() - self.aggregation.empty))
         wanted, concurrency, buffer = self.fedbuff.sizes(known, self.per_round, self.least)
         merged = self.surplus if this.number else 0
@@ -152,7 +153,7 @@ class BufferedServer(Coordinator):
             this.include(total.round.record())
             if not total.count:
                 break
-            self.model().set_params(self._stepped(total.round.params, total.next_model()))
+            self.model().set_params(self._apply_rate(total.round.params, total.next_model()))
             self.version += 1
             merged += total.count
         self.surplus = max(0, merged - wanted)
@@ -167,7 +168,7 @@ class BufferedServer(Coordinator):
             self._versions |= dict.fromkeys(chosen, self.version)
             answer = self.turns.next(total.requests(chosen, num_epochs=self.epochs))
             if answer is not None:
-                self._add(total, answer, this)
+                self._add_to_buffer(total, answer, this)
             elif self.turns.is_stalled():
                 if not (0 < total.count < self.least and self.pool.away() & self.pool.all()):
                     break
@@ -176,7 +177,8 @@ class BufferedServer(Coordinator):
             total.discard_updates()
         return total
 
-    def _add(self, total: PartialSum, answer: Answer, this: Round) -> None:
+    def _add_to_buffer(self, total: PartialSum, answer: Answer, this: Round) -> None:
+        """Add an update with the weight of its staleness, or drop it if it is older than `max_staleness`."""
         staleness = self.version - self._versions[answer.client]
         limit = self.fedbuff.max_staleness
         if limit is not None and staleness > limit and answer.error is None:
@@ -192,8 +194,8 @@ class BufferedServer(Coordinator):
         elif has_one_vote and answer.client in total.round.update_counts:
             self.turns.pause(answer.client)
 
-    def _stepped(self, before: Any, mean: Any) -> Any:
-        """Apply the server's rate to the trained entries."""
+    def _apply_rate(self, before: Any, mean: Any) -> Any:
+        """Return the parameters moved from `before` towards the buffer's `mean`, by the server's rate."""
         if self.fedbuff.rate == 1:
             return mean
         if not isinstance(mean, Mapping):

@@ -87,6 +87,7 @@ class Peer(Role):
         self.pool.record(peer, change)
 
     def neighbours(self) -> list[RoleInstanceID]:
+        """Return this peer's neighbours in the graph, including those that are offline."""
         if self.graph is None:
             return sorted(self.pool.all())
         me = self.id.actor_name
@@ -98,7 +99,7 @@ class Peer(Role):
     @Task(expand=True, checkpoint=True)
     def train(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Train the own model, and offer it to the neighbours. Return the rest of the trainer's answer."""
-        self._start(observer, **start)
+        self._join_run(observer, **start)
         answer = self._train(**request)
         self.offer = (number, self.steps.pack(self.params, self.params, self)[0])
         self.mixed = (-1, 0)
@@ -106,7 +107,7 @@ class Peer(Role):
 
     @Service(expand=True)
     def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
-        """Return the trained model of a round, with the number of neighbours."""
+        """Return this peer's trained model of round `number` and its degree, or None if it has none."""
         offered, update = self.offer
         if offered == number:
             return {"update": update, "degree": len(self.neighbours())}
@@ -135,7 +136,7 @@ class Peer(Role):
         that is offline, the answer is None, and the observer asks again. A peer averages once in a round.
         It waits up to `deadline_s` for the offers, and keeps its model if it has fewer than `at_least`.
         """
-        self._start(observer, **start)
+        self._join_run(observer, **start)
         if self.mixed[0] != number:
             neighbours = self.neighbours()
             offers = self._fetch_offers(number, sorted(set(neighbours) - set(absent)), waits, deadline_s)
@@ -180,7 +181,7 @@ class Peer(Role):
     @Task(expand=True, checkpoint=True)
     def take_turn(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Merge the models that have arrived, train, and pass the result to a random neighbour."""
-        self._start(observer, **start)
+        self._join_run(observer, **start)
         arrived = {peer: self.inbox.pop(peer) for peer in list(self.inbox)}
         self._merge(number, arrived, dict.fromkeys(arrived, 1.0), 1.0)
         answer = self._train(**request)
@@ -222,8 +223,8 @@ class Peer(Role):
 
     # in both modes
 
-    def _start(self, observer: RoleInstanceID, run: str, kinds: Mapping[str, Any]) -> None:
-        """Get the first model of a run. After a restart without a checkpoint, get the last measured one."""
+    def _join_run(self, observer: RoleInstanceID, run: str, kinds: Mapping[str, Any]) -> None:
+        """Fetch this peer's parameters from the observer, if the `run` is new or a restart has lost them."""
         self.merging.entries = Entries(kinds)
         if run != self.run:
             self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts its restart
@@ -234,6 +235,7 @@ class Peer(Role):
         self.steps.request(self.merging.entries.untrained(self.params))
 
     def _train(self, training: Mapping[str, Any], key: str) -> dict[str, Any]:
+        """Let the actor's trainer train this peer's parameters. Return its answer without the update."""
         task = self.call_task("trainer", "train2", training, {"update": self.params}, key=key)
         answer = dict(task.result())
         if CHANGED_FROZEN in answer:
@@ -306,9 +308,10 @@ class GossipObserver(Observer):
         """Return the last model that a peer has reported, or else the first model of the run."""
         if self.first_params is None:  # restarted within the first round, which has not begun again yet
             return self.aggregation.sent(self.model().get_params())
-        return self.models().get(_trainer(peer), self.first_params)
+        return self.models().get(_trainer_of(peer), self.first_params)
 
     def train_round(self, this: Round) -> None:
+        """Let all peers train and then average, or with `mode: push` let them take a round's turns."""
         assert self._progress is not None
         start = {"run": self._progress.run, "kinds": self.aggregation.entries.kinds}
         training = {"num_epochs": self.epochs, **self.algorithm.options()}
@@ -322,19 +325,19 @@ class GossipObserver(Observer):
         """Let the available peers train their own models. Return those that are neither lost nor late."""
         peers = self.runner.available(self.peers)
         if not peers:
-            this.lost.update(map(_trainer, self.peers.all()))
+            this.lost.update(map(_trainer_of, self.peers.all()))
         neighbours = {}
         if self._graph is not None:
             names = sorted(peer.actor_name for peer in self.peers.all())
             neighbours = neighbours_in(**{"peers": names, **self._graph})
         quorum = NeighbourQuorum(neighbours, [peer.actor_name for peer in peers], self.runner.participation)
         messages = dict.fromkeys(peers, Message(args, {}))
-        this.asked.update(map(_trainer, peers))
+        this.asked.update(map(_trainer_of, peers))
         for answer in self.runner.ask(
             this, "train", messages, pool=self.peers, quorum=quorum, replay="nested"
         ):
-            self._record(answer, this)
-        return [peer for peer in peers if peer not in this.late and _trainer(peer) not in this.lost]
+            self._record_answer(answer, this)
+        return [peer for peer in peers if peer not in this.late and _trainer_of(peer) not in this.lost]
 
     def _mix_peers(self, this: Round, args: Mapping[str, Any], peers: list[RoleInstanceID]) -> None:
         """Let each of these peers average with its neighbours among them, and report its new model."""
@@ -357,13 +360,13 @@ class GossipObserver(Observer):
                 if answer.error is None and answer.value is None:
                     peers.append(answer.client)
                     continue
-                self._record(answer, this)
+                self._record_answer(answer, this)
                 if answer.error is None:
-                    mixed.add(_trainer(answer.client))
+                    mixed.add(_trainer_of(answer.client))
             if peers:
                 peers.sort()
                 self.peers.wait_for_return(arrivals)
-        this.late = set(map(_trainer, this.late))
+        this.late = set(map(_trainer_of, this.late))
         # the training of the other peers has not reached the result
         this.answers = {client: answer for client, answer in this.answers.items() if client in mixed}
         this.update_counts.clear()
@@ -377,14 +380,15 @@ class GossipObserver(Observer):
             answer = self.turns.next(messages_for(turns, {}))
             if answer is not None:
                 remaining -= 1
-                self._record(answer, this)
-                if _trainer(answer.client) in this.failed:
+                self._record_answer(answer, this)
+                if _trainer_of(answer.client) in this.failed:
                     self.turns.exclude(answer.client)
             elif self.turns.is_stalled():
                 break
 
-    def _record(self, answer: Answer, this: Round) -> None:
-        client = _trainer(answer.client)
+    def _record_answer(self, answer: Answer, this: Round) -> None:
+        """Note a peer's outcome and bytes in the round, and keep its model if the answer has one."""
+        client = _trainer_of(answer.client)
         this.asked.add(client)
         if answer.lost:
             this.lost.add(client)
@@ -557,5 +561,6 @@ def _is_unreachable(answer: Any) -> bool:
     return isinstance(answer, Exception) and not isinstance(answer, CallerError | ChannelNotFoundError)
 
 
-def _trainer(peer: RoleInstanceID) -> RoleInstanceID:
+def _trainer_of(peer: RoleInstanceID) -> RoleInstanceID:
+    """Return the trainer on a peer's actor, under whose name the record lists that client."""
     return RoleInstanceID(peer.actor_name, "trainer")

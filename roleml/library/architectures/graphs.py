@@ -27,40 +27,42 @@ def neighbours_in(graph: Any, peers: Sequence[str], degree: int, seed: int) -> d
     if graph == "complete":
         edges = list(combinations(range(count), 2))
     elif graph == "ring":
-        edges = _circle(count, 1)
+        edges = _ring_edges(count, 1)
     elif graph == "torus":
-        edges = _torus(count)
+        edges = _torus_edges(count)
     elif graph == "random":
-        edges = _random(count, degree, random.Random(seed))
+        edges = _random_regular_edges(count, degree, random.Random(seed))
     else:
         position = {name: i for i, name in enumerate(peers)}
         edges = [(position[a], position[b]) for a, b in graph if a in position and b in position]
-    near = _near(count, edges)
-    apart = sorted(set(range(count)) - _reached(near))
+    near = _adjacency_sets(count, edges)
+    apart = sorted(set(range(count)) - _reachable_from_first(near))
     if apart:
         raise option_error("graph", f"has no path from {peers[0]} to {peers[apart[0]]}; add an edge")
     return {peers[i]: [peers[j] for j in sorted(each)] for i, each in enumerate(near)}
 
 
-def _circle(count: int, distance: int) -> list[Edge]:
+def _ring_edges(count: int, distance: int) -> list[Edge]:
+    """Return the edges that join each of `count` nodes on a ring to the one `distance` places further."""
     return [(i, (i + distance) % count) for i in range(count)]
 
 
-def _torus(count: int) -> list[Edge]:
+def _torus_edges(count: int) -> list[Edge]:
+    """Return the edges of the squarest torus with `count` nodes. Raises ValueError for a prime."""
     rows = max(each for each in range(1, math.isqrt(count) + 1) if count % each == 0)
     if rows == 1:
         raise option_error("graph", f"is torus, and {count} peers do not fill rows and columns; try random")
     width = count // rows
-    return [*_circle(count, width), *((i, i - i % width + (i + 1) % width) for i in range(count))]
+    return [*_ring_edges(count, width), *((i, i - i % width + (i + 1) % width) for i in range(count))]
 
 
-def _random(count: int, degree: int, draw: random.Random) -> list[Edge]:
-    """Begin with a regular graph, and exchange the ends of random edges. A circle keeps it connected."""
+def _random_regular_edges(count: int, degree: int, draw: random.Random) -> list[Edge]:
+    """Return the edges of a connected random graph whose `count` nodes have `degree` neighbours."""
     if degree >= count:
         raise option_error("degree", f"is {degree}, and {count} peers allow at most {count - 1}")
-    others = [edge for distance in range(2, degree // 2 + 1) for edge in _circle(count, distance)]
+    others = [edge for distance in range(2, degree // 2 + 1) for edge in _ring_edges(count, distance)]
     others += [(i, i + count // 2) for i in range(count // 2 * (degree % 2))]
-    near = _near(count, [*_circle(count, 1), *others])
+    near = _adjacency_sets(count, [*_ring_edges(count, 1), *others])
     for _ in range(10 * len(others)):
         i = draw.randrange(len(others))
         j = draw.randrange(len(others))
@@ -75,7 +77,8 @@ def _random(count: int, degree: int, draw: random.Random) -> list[Edge]:
     return [(order[a], order[b]) for a, each in enumerate(near) for b in each]
 
 
-def _near(count: int, edges: Sequence[Edge]) -> list[set[int]]:
+def _adjacency_sets(count: int, edges: Sequence[Edge]) -> list[set[int]]:
+    """Return the set of neighbours of each of `count` nodes, without loops."""
     near: list[set[int]] = [set() for _ in range(count)]
     for a, b in edges:
         near[a] |= {b} - {a}
@@ -83,7 +86,8 @@ def _near(count: int, edges: Sequence[Edge]) -> list[set[int]]:
     return near
 
 
-def _reached(near: Sequence[set[int]]) -> set[int]:
+def _reachable_from_first(near: Sequence[set[int]]) -> set[int]:
+    """Return the nodes that have a path to node 0, given each node's neighbours."""
     reached = {0}
     left = [0]
     while left:

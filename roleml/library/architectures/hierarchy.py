@@ -170,7 +170,7 @@ class EdgeAggregator(Role):
         params = total.next_model()
         # a bad client may claim any size
         if self.is_robust:
-            weight = total.count
+            weight: float = total.count
         else:
             weight = total.samples
         return {
@@ -233,6 +233,7 @@ class Root(Coordinator):
         self.upper.pool.record(member, change)
 
     def train_round(self, this: Round) -> None:
+        """Let the aggregators train for `every` rounds of their clients, and average their models."""
         first = this.number
         rounds = min(self.every, this.cohort.rounds - this.number)
         this.number += rounds - 1
@@ -313,8 +314,8 @@ class Hierarchy(Architecture):
         secure = steps.secure is not None
         least = max(least_models(merger), steps.secure.threshold if steps.secure else 1)
         participation = Participation.from_options(setup.options)
-        groups = self._groups(setup.clients, least, participation)
-        upper = [] if secure else _compression(updates)
+        groups = self._group_patterns(setup.clients, least, participation)
+        upper = [] if secure else _compression_steps(updates)
         counts = [each for each in (participation.enough, participation.at_least) if isinstance(each, int)]
         least = max([least, *counts])  # on real devices, the hub checks the size of each group
         shared = participation.options() or None
@@ -331,7 +332,7 @@ class Hierarchy(Architecture):
         rules = {name: {"client": f"{pattern}/trainer"} for name, pattern in groups.items()}
         level = list(groups)
         parents = dict[str, str]()
-        for height, count in enumerate(self._counts(setup.clients)[1:], 1):
+        for height, count in enumerate(self._aggregators_per_level(setup.clients)[1:], 1):
             below = level
             level = [f"level{height + 1}-aggregator{i + 1}" for i in range(count)]
             for i, name in enumerate(level):
@@ -350,7 +351,7 @@ class Hierarchy(Architecture):
             every=self._rounds_per_merge(),
             upper_updates=upper or None,
             merger=None,
-            deadlines=deadlines_above(len(self._counts(setup.clients))),
+            deadlines=deadlines_above(len(self._aggregators_per_level(setup.clients))),
         )
         return {
             "profiles": [{"name": name} for name in ("server", *roles)],
@@ -370,7 +371,7 @@ class Hierarchy(Architecture):
         }
 
     def describe(self, setup: Setup) -> str:
-        counts = self._counts(setup.clients)
+        counts = self._aggregators_per_level(setup.clients)
         every = self._rounds_per_merge()
         levels = ", then ".join([counted(counts[0], "aggregator"), *map(str, counts[1:])])
         if setup.per_round is not None:
@@ -384,7 +385,7 @@ class Hierarchy(Architecture):
         assert isinstance(self.steps, Sequence)
         return math.prod(self.steps[:height])
 
-    def _counts(self, clients: ClientNames) -> list[int]:
+    def _aggregators_per_level(self, clients: ClientNames) -> list[int]:
         """Return the number of aggregators of each level."""
         given = self.aggregators
         if clients.names is None:
@@ -406,9 +407,11 @@ class Hierarchy(Architecture):
             most = count
         return counts
 
-    def _groups(self, clients: ClientNames, least: int, participation: Participation) -> dict[str, str]:
-        """Return the pattern of each lowest aggregator's clients. Each needs at `least` so many."""
-        count = self._counts(clients)[0]
+    def _group_patterns(
+        self, clients: ClientNames, least: int, participation: Participation
+    ) -> dict[str, str]:
+        """Return each lowest aggregator's clients as a pattern. Raises ValueError for too small a group."""
+        count = self._aggregators_per_level(clients)[0]
         if isinstance(self.aggregators, Mapping):
             groups = {
                 check_name("actor", f"aggregator-{name}"): each for name, each in self.aggregators.items()
@@ -439,6 +442,7 @@ class Hierarchy(Architecture):
 
 
 def _pattern_of(clients: ClientNames, name: str, members: Any) -> str:
+    """Convert the `members` of the aggregator `name`, a list or a label, to a pattern of actors."""
     if isinstance(members, Mapping) and members.keys() == {"label"}:
         return clients.labelled(str(members["label"]))
     if not isinstance(members, list | tuple) or not members:
@@ -448,7 +452,7 @@ def _pattern_of(clients: ClientNames, name: str, members: Any) -> str:
     return clients.named(members)
 
 
-def _compression(updates: Sequence[Any]) -> list[Any]:
+def _compression_steps(updates: Sequence[Any]) -> list[Any]:
     """Return those steps of the clients that also shrink the updates of aggregators."""
     pairs = zip(updates, read_steps(list(updates)), strict=True)
     return [step for step, spec in pairs if spec.name in STEPS and spec.cls.stage != Stage.CLIP]

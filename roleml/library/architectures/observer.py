@@ -77,7 +77,7 @@ class Observer(Coordinator):
 
     @classmethod
     def configured(cls, setup: Setup, **options: Any) -> dict[str, Any]:
-        """Work like `Setup.coordinator`. The run also saves the own models, as `own-models.npz`."""
+        """Return this role's configuration for `build`. The run then also saves `own-models.npz`."""
         metric = setup.options.get("metric")
         if metric and not cls.has_equal_shapes:
             options = {"metric": CLIENTS + metric.removeprefix(CLIENTS), "evaluate_every": 1, **options}
@@ -98,7 +98,9 @@ class Observer(Coordinator):
         super().load_state_dict(state_dict)
         self.first_params = state_dict["first"]
         self.__candidates = dict(state_dict["candidates"])
-        self.__use(state_dict.get("used"))  # a complete run does not begin again, but writes its models
+        self.__load_round(
+            state_dict.get("used")
+        )  # a complete run does not begin again, but writes its models
 
     def _before_rounds(self) -> None:
         super()._before_rounds()
@@ -106,9 +108,10 @@ class Observer(Coordinator):
         if not self._progress.rounds_done:
             self.first_params = copy.deepcopy(self.aggregation.sent(self.model().get_params()))
             self.__candidates.clear()
-        self.__use(self._progress.rounds_done - 1)
+        self.__load_round(self._progress.rounds_done - 1)
 
     def _test(self, this: Round) -> None:
+        """Make `model` the mean of the clients' models, test it, and add their `distance` to the result."""
         shapes = _shapes_of(self.aggregation.entries.trained(named(self.first_params)))
         fitting = {client: params for client, params in self.models().items() if _has_shapes(params, shapes)}
         if self.has_equal_shapes and len(fitting) < len(self.models()):
@@ -121,7 +124,7 @@ class Observer(Coordinator):
         self.model().set_params(self.__means.average(self.model(), fitting, number=this.number))
         super()._test(this)
         if self.models() and self.has_equal_shapes:
-            this.result = {**(this.result or {}), DISTANCE: self.__distance()}
+            this.result = {**(this.result or {}), DISTANCE: self.__consensus_distance()}
 
     def _snapshot_models(self) -> Callable[[], None]:
         load_mean = super()._snapshot_models()
@@ -135,6 +138,7 @@ class Observer(Coordinator):
         return load
 
     def _tell(self, this: Round) -> None:
+        """Keep the clients' models of this round and of the best ones, and report the round."""
         assert self._progress is not None
         rounds = [each.round for each in (self._progress.best, self._progress.runner_up) if each is not None]
         self.__candidates = {number: each for number, each in self.__candidates.items() if number in rounds}
@@ -143,19 +147,20 @@ class Observer(Coordinator):
         super()._tell(this)
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        """Test the mean model on a dataset, or with `scores_own_models` a sample of the clients' models."""
         if not (self.scores_own_models and self.models()):
             return super()._test_on(dataset, part)
         if part != "test":
-            found = self.__of_own_models(SAMPLE, dataset)
+            found = self.__test_own_models(SAMPLE, dataset)
             return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
         mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
-        return of_part(part, self.__of_own_models(LAST_SAMPLE, dataset, part) | mean)
+        return of_part(part, self.__test_own_models(LAST_SAMPLE, dataset, part) | mean)
 
     @contextmanager
     def _with_model_of(self, best: Best) -> Iterator[None]:
         current = dict(self.models())
         used = self.__used
-        self.__use(best.round)
+        self.__load_round(best.round)
         try:
             with super()._with_model_of(best):
                 yield
@@ -170,13 +175,14 @@ class Observer(Coordinator):
         return None
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
+        """Test the best round's mean model, and add the spread of the clients' own models."""
         if progress.best is not None:
-            self.__use(progress.best.round)
+            self.__load_round(progress.best.round)
         tested = super()._test_chosen(progress)
         if self._scored_models() is not None or not self.models():
             return tested
         if self.dataset.implemented:
-            found = self.__of_own_models(LAST_SAMPLE, self.dataset())
+            found = self.__test_own_models(LAST_SAMPLE, self.dataset())
         elif any(name.startswith(CLIENTS) for name in tested):
             at_clients = self._round_tests.at_clients(
                 self.model(), "test", goal=self.goal, timeout_s=self._test_timeout_s(), own=self.models()
@@ -186,7 +192,7 @@ class Observer(Coordinator):
             return tested
         return tested | of_part("test", {OWN + name: each for name, each in found.items()})
 
-    def __of_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
+    def __test_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
         """Test at `most` so many models on the same data. Return the mean and the spread of each number."""
         model = self.model()
         tests = []
@@ -204,7 +210,8 @@ class Observer(Coordinator):
         }
         return {name: each for name, each in found.items() if name.count(".") < 2}  # no spread of an interval
 
-    def __distance(self) -> float:
+    def __consensus_distance(self) -> float:
+        """Return the root mean square difference between the clients' weights and their mean."""
         in_order = (each for _, each in sorted(self.models().items()))  # the last bits depend on it
         models = (self.aggregation.entries.trained(named(each) or {"": each}) for each in in_order)
         return spread([{name: as_array(v) for name, v in each.items() if is_numeric(v)} for each in models])
@@ -212,10 +219,11 @@ class Observer(Coordinator):
     def _leave_best_so_far(self) -> dict[str, Any] | None:
         result = super()._leave_best_so_far()
         if result is not None:
-            self.__use(result.get("round", max(self.__candidates)))
+            self.__load_round(result.get("round", max(self.__candidates)))
         return result
 
-    def __use(self, number: int | None) -> None:
+    def __load_round(self, number: int | None) -> None:
+        """Put the stored models of round `number` into `models()`. None leaves it empty."""
         self.__used = number
         self.models().clear()
         self.models().update({} if number is None else self.__candidates.get(number, {}))

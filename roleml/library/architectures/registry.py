@@ -61,7 +61,7 @@ def make_architecture(spec: Any) -> Architecture:
         raise ValueError(f"{name!r} is unknown{hint}")
     found = ARCHITECTURES.get(str(name).lower()) or (as_definition(name) if isinstance(name, str) else name)
     if isinstance(found, type) and issubclass(found, Architecture):
-        _require_known(options, found)
+        _refuse_unknown_options(options, found)
         found = found(**options)
     elif options or not isinstance(found, Architecture):
         raise TypeError(f"{name} is not a subclass of roleml.library.architectures.Architecture")
@@ -71,7 +71,8 @@ def make_architecture(spec: Any) -> Architecture:
     return found
 
 
-def _require_known(options: Mapping[str, Any], cls: type) -> None:
+def _refuse_unknown_options(options: Mapping[str, Any], cls: type) -> None:
+    """Raise TypeError for an option that the architecture's constructor does not take."""
     known = inspect.signature(cls).parameters
     if not any(each.kind is each.VAR_KEYWORD for each in known.values()):
         for name in sorted(map(str, options.keys() - known.keys())):

@@ -43,15 +43,17 @@ MERGER_HINT = (
 
 
 def objection_to_sum(merger: type) -> str:
-    """Return why a merger cannot work with the sum of the models, or an empty string if it can."""
+    """Return why a class of mergers does not work with secure aggregation, or "" if it does."""
     return merger_conflict(merger, secure=True)
 
 
-def _is_divisible(merger: object) -> TypeGuard[RoundMerger[Any]]:
+def _has_separate_optimizer(merger: object) -> TypeGuard[RoundMerger[Any]]:
+    """Return True if a merger is only a mean and a server optimiser, which can then be run apart."""
     return isinstance(merger, RoundMerger) and declared(merger, "is_only_mean_and_step")
 
 
-def _failed(error: Exception) -> TaskInvocation:
+def _failed_invocation(error: Exception) -> TaskInvocation:
+    """Return a task invocation that has already ended with this error."""
     task: Future[Any] = Future()
     task.set_exception(error)
     return cast("TaskInvocation", task)
@@ -115,7 +117,7 @@ class CollectiveAggregator(Role):
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, ElementImplementation]) -> str:
-        """Return why these options or this merger need calls to single clients, or an empty string."""
+        """Return why a simulation needs an actor for each client with this configuration, or ""."""
         names = sorted(options.keys() & {"collect_channel", "weight_source_channel"})
         if names:
             return f"has the option {names[0]!r}"
@@ -165,7 +167,7 @@ class CollectiveAggregator(Role):
         self._sources = []
         self._weights = {}
         merger = self._merger = self.make_merger(self._weights)
-        if _is_divisible(merger):
+        if _has_separate_optimizer(merger):
             self.__optimizer = self.__optimizer or merger.optimizer
             merger = merger.mean
         conflict = merger_conflict(type(merger), private=mean, scattered=scattered)
@@ -176,22 +178,22 @@ class CollectiveAggregator(Role):
 
     @Service(expand=True)
     def optimizes(self, _: RoleInstanceID) -> bool:
-        """Take over the step of the optimiser in this round. Return True if there is a `step` to make.
+        """Return True if there is a server optimiser. The caller must then call `step` after `merge`.
 
         For other callers, a merger with an optimiser makes the step in `merge`.
         """
         self.__coordinated = True
-        if _is_divisible(self._merger):
+        if _has_separate_optimizer(self._merger):
             self._merger = self._merger.mean
         return self.__optimizer is not None
 
     @Service(expand=True)
     def merges_any_form(self, _: RoleInstanceID) -> bool:
-        """Return False if the merger of this round declares that it `merges_only_models`."""
+        """Return True if this round's merger may get values that are not parameters of the model."""
         return not declared(self._merger, "merges_only_models")
 
     def __entries_of(self, sources: Sequence[RoleInstanceID]) -> Entries:
-        """Return the kinds of the model's entries, as the first source tells them that can."""
+        """Ask the trainers in turn which entries of the model are trained, and cache the first answer."""
         for source in sources if self.__entries is None else ():
             try:
                 self.__entries = Entries(self.call(source, "get-param-kinds"))
@@ -329,7 +331,7 @@ class CollectiveAggregator(Role):
         merger = self.new_merger(sources)
         steps = {}
         self.__optimizer = self.__given_optimizer
-        if self.__coordinated and _is_divisible(merger):
+        if self.__coordinated and _has_separate_optimizer(merger):
             self.__optimizer = self.__optimizer or merger.optimizer
             merger = merger.mean
         elif isinstance(merger, RoundMerger):
@@ -346,7 +348,7 @@ class CollectiveAggregator(Role):
 
         def collect(source: RoleInstanceID, task: TaskInvocation) -> None:
             if needs_numbers and task.exception() is None and has_nan(task.result()):
-                task = _failed(ValueError("its model has values that are not numbers"))
+                task = _failed_invocation(ValueError("its model has values that are not numbers"))
             failure = task.exception()
             if failure:
                 failures.append(failure)

@@ -29,7 +29,7 @@ class ClientVersions:
     def first_without_train2(self, clients: Collection[RoleInstanceID]) -> RoleInstanceID | None:
         """Return one of these clients that lacks the task `train2`, or None."""
         if self._without_train2.isdisjoint(clients):
-            self._ask(clients)
+            self._classify_new(clients)
         return next((client for client in clients if client in self._without_train2), None)
 
     def with_tied(
@@ -38,7 +38,7 @@ class ClientVersions:
         """Add the second names of tied weights for earlier clients, which would keep their old values."""
         if not tied:
             return messages
-        self._ask(messages)
+        self._classify_new(messages)
         earlier = self._earlier.intersection(messages)
         completed = dict(messages)
         params = model.get_params() if earlier else {}
@@ -50,7 +50,8 @@ class ClientVersions:
             completed[client] = Message(args, {**payloads, "update": update})
         return completed
 
-    def _ask(self, clients: Collection[RoleInstanceID]) -> None:
+    def _classify_new(self, clients: Collection[RoleInstanceID]) -> None:
+        """Ask the clients that are not known yet whether they have the task `train2`, and remember it."""
         known = (self._current, self._earlier, self._without_train2)
         actors = filter(backend_of(self._role).is_actor, clients)
         new = [client for client in actors if not any(client in each for each in known)]

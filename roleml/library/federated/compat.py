@@ -93,7 +93,7 @@ class AggregateProtocol:
         return empty
 
     def aggregate(self, options: Mapping[RoleInstanceID, Any], model: Any, key: str) -> Any:
-        """Give the model to clients, and return what the aggregator makes of their own."""
+        """Send `model` to the clients in `options`, let the aggregator train them, and return its result."""
         if key:
             patient = ErrorHandlingStrategy.RETRY
         else:
@@ -204,6 +204,7 @@ def mode_warning(metric: str) -> str:
 
 
 def _mode_by_words(metric: str) -> Mode:
+    """Guess "min" for a metric whose name sounds like a loss, and "max" for any other."""
     is_loss = re.search("loss|error|perplexity|mse|mae", metric.lower())
     is_negated = re.search(r"(?<![a-z])(neg|negative|minus|inverse)(?![a-z])", metric.lower())
     if is_loss and not is_negated:

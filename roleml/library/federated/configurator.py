@@ -82,6 +82,7 @@ class WarmUpClientConfigurator(Role):
         return {client: {"num_epochs": self._num_epochs(client)} for client in clients}
 
     def _num_epochs(self, client: RoleInstanceID) -> int:
+        """Return a client's epochs, which depend on how often it has been selected."""
         warming_up = self._selected[client] <= self.selected_rounds_threshold
         if warming_up:
             return self.num_epochs_before

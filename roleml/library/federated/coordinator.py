@@ -144,12 +144,13 @@ class FLCoordinator(BaseCoordinator):
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
-        """Return why these options need clients that are actors, or an empty string."""
+        """Return why a simulation needs an actor for each client with these options of the role, or ""."""
         if has_own_travelling(options.get("algorithm")):  # clients that share a model do not keep its weights
             return "has an algorithm that may send only a part of the model in later rounds"
         return why_clients_may_be_late(options)
 
     def attach(self, name: str, base: RoleHost) -> None:
+        """Attach the role to its actor. First set the defaults, if a subclass has skipped the constructor."""
         if not self.__is_initialised:  # a subclass may omit super().__init__()
             own = dict(vars(self))
             FLCoordinator.__init__(self)
@@ -186,6 +187,8 @@ class FLCoordinator(BaseCoordinator):
             return self._run(rounds, clients)
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
+        """Run so many rounds, with the cohort size that `clients` gives for each. Return the result."""
+
         def train(progress: Progress) -> Round | str:
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
@@ -202,7 +205,7 @@ class FLCoordinator(BaseCoordinator):
     def _round(self, this: Round) -> None:
         """Let clients train the model, and make the next model from their updates."""
         total = self._merging.sum_for(this, aggregator=self.__roles)
-        if self.__keeps_nothing() and (own := views_of(self.model())) is not None:
+        if self.__can_share_params() and (own := views_of(self.model())) is not None:
             this.params = self._merging.entries.sent(own)  # the model stays as it is until the round ends
             this.sent = self._merging.sent(own)
         runner = self._round_runner
@@ -223,10 +226,10 @@ class FLCoordinator(BaseCoordinator):
             finally:
                 if this.failed and not waits_for_all:  # refuse the options if these clients lack `train2`
                     self.__needs_older_protocol(this.failed, len(cohort))
-        known = self._merging.expect(self._clients.all(), self.__left_out())
+        known = self._merging.expect(self._clients.all(), self.__unavailable_clients())
         self.model().set_params(total.next_model(known))
 
-    def __keeps_nothing(self) -> bool:
+    def __can_share_params(self) -> bool:
         """Tell whether no part of the server keeps or changes a round's parameters, so they need no copy."""
         acts = declared(self._merging.algorithm, "acts_at_server") or self._merging.updates
         return not (acts or self.late_weight or self.__roles.optimizes or self.__roles.only_aggregates)
@@ -244,7 +247,7 @@ class FLCoordinator(BaseCoordinator):
 
     def _new_round(self, number: int, clients: Schedule, rounds: int) -> tuple[Round, str | None]:
         """Prepare a round. Also return the reason if a step for updates ends the run before it."""
-        busy = self._round_runner.calls.missing.keys() | self.__left_out()
+        busy = self._round_runner.calls.missing.keys() | self.__unavailable_clients()
         selected, wanted, known = self.__roles.preselect(
             clients(number), len(self._clients.all()), busy, by_default=clients is self.clients
         )
@@ -261,7 +264,7 @@ class FLCoordinator(BaseCoordinator):
         return this, reason
 
     def plan(self, clients: Any, known: int, rounds: int) -> tuple[Cohort, int]:
-        """Return the cohort of a round, and its quorum.
+        """Return the cohort and the quorum for selecting `clients`, a number or share, of `known` ones.
 
         Raises:
             ValueError: there are not enough clients.
@@ -289,7 +292,7 @@ class FLCoordinator(BaseCoordinator):
         if self.min_clients is not None or not self._waits:
             self._clients.wait_for(self.min_clients, self.logger)
 
-    def __left_out(self) -> set[RoleInstanceID]:
+    def __unavailable_clients(self) -> set[RoleInstanceID]:
         """Return the offline clients, unless the rounds wait for them."""
         if self._waits:
             return set()

@@ -38,7 +38,7 @@ class Schedule:
         if callable(value) or (isinstance(value, str) and "." in value) or _describes_object(value):
             self._function = load(value, Callable)
             self.values = []
-        elif steps := _steps(value):
+        elif steps := _values_by_round(value):
             if 0 not in steps:
                 raise ValueError(
                     f"the schedule {value} begins with round {min(steps)}; add a value for round 0"
@@ -65,10 +65,11 @@ class Schedule:
 
 
 def _describes_object(value: Any) -> bool:
+    """Return True if an option has the form `{type: ..., options: ...}`."""
     return isinstance(value, Mapping) and "type" in value and set(value) <= {"type", "options"}
 
 
-def _steps(value: Any) -> dict[int, Any]:
+def _values_by_round(value: Any) -> dict[int, Any]:
     """Return a mapping of rounds to values, or an empty one if it is something else. JSON has string keys."""
     if not isinstance(value, Mapping) or not all(str(key).isdigit() for key in value):
         return {}

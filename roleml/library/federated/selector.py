@@ -58,7 +58,7 @@ class ClientSelector(Role):
         With a `probability`, each client is selected independently of the others. This protects their
         privacy, so nobody can predict it: it does not depend on the seed.
         """
-        members = self.__members()
+        members = self.__sorted_members()
         if probability is not None:
             secret = random.SystemRandom()
             drawn = [member for member in members if secret.random() < probability]
@@ -73,15 +73,15 @@ class ClientSelector(Role):
             f"(ratio={ratio}, count={count})",
         )
         excluded = set(without)
+        candidates = members
         if excluded:
             candidates = [member for member in members if member not in excluded]
-        else:
-            candidates = members
         if k >= len(candidates):
             return list(candidates)
         return self._draw(candidates, k)
 
-    def __members(self) -> Sequence[RoleInstanceID]:
+    def __sorted_members(self) -> Sequence[RoleInstanceID]:
+        """Return the clients in the order of their names, from a cache while the relationship is the same."""
         view = self.ctx.members(self.RELATIONSHIP_NAME)
         known = self.__sorted
         if known[0] is not view:
@@ -89,6 +89,7 @@ class ClientSelector(Role):
         return known[1]
 
     def _draw(self, candidates: Sequence[RoleInstanceID], k: int) -> list[RoleInstanceID]:
+        """Return `k` random candidates, from a generator that follows the actor's seed."""
         # the state of the shared `random` module depends on all other draws of this process, so do not use it
         with self._lock:
             if self._generator is None:

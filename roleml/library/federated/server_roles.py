@@ -35,7 +35,7 @@ class ServerRoles:
         self.versions = ClientVersions(role)
 
     def ask(self) -> None:
-        """Ask the roles what they accept. Call this at the beginning of a run."""
+        """Find out which arguments the selector, configurator and aggregator accept, before a run."""
         self._only_aggregate = None
         self.versions = ClientVersions(self.role)
         for target, channel in (
@@ -56,7 +56,7 @@ class ServerRoles:
                     self._accepted[channel] = found
 
     def call(self, target: str, channel: str, args: Mapping[str, Any] | None = None, **payloads: Any) -> Any:
-        """Call a service with the args that it accepts. An aggregator's missing service answers with no."""
+        """Call a role's service with those args that it accepts. A missing optional service gives False."""
         if args and (names := self._accepted.get(channel)) is not None:
             args = {name: value for name, value in args.items() if name in names}
         try:
@@ -104,7 +104,7 @@ class ServerRoles:
     def preselect(
         self, wanted: Any, known: int, without: Collection[RoleInstanceID], *, by_default: bool
     ) -> tuple[list[RoleInstanceID] | None, Any, int]:
-        """Let a selector that decides the number of clients do so. Also return `wanted` and `known` then."""
+        """Select now, if the selector decides the cohort's size. Return the cohort or None, and its sizes."""
         role: Any = self.role
         if role.sampling == "poisson" or role.updates.private:
             for name in ("without", "probability") if role.sampling == "poisson" else ("without",):
@@ -146,7 +146,7 @@ class ServerRoles:
         return clients, int(count or 1) if others_missing else len(clients)
 
     def select(self, options: Mapping[str, Any]) -> list[RoleInstanceID]:
-        """Let the selector select clients."""
+        """Call the selector with args such as `count` and `without`, and return the clients that it draws."""
         return list(self.call(SELECTOR, "select-client", options))
 
     def configure(self, clients: Collection[RoleInstanceID], number: int) -> Mapping[RoleInstanceID, Any]:

@@ -1,4 +1,4 @@
-"""A role's way to merge answers: it begins a partial sum for each round."""
+"""The aggregation of a server: it creates a partial sum for each round, with the run's merger and steps."""
 
 from __future__ import annotations
 
@@ -79,12 +79,13 @@ class Aggregation(ServerStep):
         self._described: Any = None
 
     def change(self, algorithm: Algorithm, *, late_answers: bool) -> None:
-        """Use other options between two runs. Raises as the constructor."""
+        """Replace the algorithm and `late_answers` between two runs. Raises ValueError if they conflict."""
         self.algorithm = algorithm
         self.late_answers = late_answers
         self._refuse_conflicts()
 
     def _refuse_conflicts(self) -> None:
+        """Raise ValueError if the algorithm, the merger or late answers do not work with the update steps."""
         algorithm = self.algorithm
         updates = self.updates
         name = algorithm.spec["type"]
@@ -170,7 +171,7 @@ class Aggregation(ServerStep):
     def collect(
         self, groups: Sequence[Group], this: Round, *, key: str = "", waits: bool = False, **options: Any
     ) -> list[PartialSum]:
-        """Let each group train its model, all at the same time. Return their sums, and record all in `this`.
+        """Let each group of clients train its model, and return their sums. `this` gets the outcomes.
 
         `key` and `waits` are those of `ClientPool.ask`, and `options` those of `PartialSum.requests`. A group
         that is too small for a secure sum is not asked.
@@ -206,23 +207,23 @@ class Aggregation(ServerStep):
         return total.next_model()
 
     def new_round(self, params: Any, number: int, cohort: Cohort, enough: int) -> Round:
-        """Return the record of a round that begins with these parameters."""
+        """Return an empty record for round `number`, with its first parameters, cohort and quorum."""
         params = self.entries.sent(params)
         return Round(number, params, self.sent(params), cohort, enough)
 
     def sum_for(self, this: Round, aggregator: Aggregator) -> PartialSum:
-        """Return an empty sum whose models go to a given aggregator, such as another role."""
+        """Return an empty sum for the round `this`, whose updates `aggregator` merges."""
         if self.sums:
-            total = MaskedSum(self, this, aggregator, self.sums)
+            total: PartialSum = MaskedSum(self, this, aggregator, self.sums)
         else:
             total = PartialSum(self, this, aggregator)
         total.begin()
         return total
 
     def expect(self, clients: frozenset[RoleInstanceID], offline: set[RoleInstanceID]) -> int:
-        """Tell the algorithm which clients can take part. Return the number of those that have samples."""
-        clients = _without(clients, self.empty)
-        Algorithm.clients.put(self.algorithm, _without(clients, offline))
+        """Tell the algorithm which `clients` are online and have samples. Return how many have samples."""
+        clients = _difference(clients, self.empty)
+        Algorithm.clients.put(self.algorithm, _difference(clients, offline))
         return len(clients)
 
     def state_dict(self) -> dict[str, Any]:
@@ -239,7 +240,8 @@ class Aggregation(ServerStep):
             self.optimizer.load_state_dict(state_dict["optimizer"])
 
 
-def _without(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
+def _difference(clients: frozenset[RoleInstanceID], some: set[RoleInstanceID]) -> frozenset[RoleInstanceID]:
+    """Return the set `clients` without `some`, and avoid a copy if `some` is empty."""
     # a copy of a million clients takes long
     if some:
         return clients - some

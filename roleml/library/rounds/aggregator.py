@@ -1,4 +1,4 @@
-"""The place where a partial sum keeps its models: a mean in this role, or the role `aggregator`."""
+"""The interface through which a partial sum merges updates, and its implementation within a role."""
 
 from __future__ import annotations
 
@@ -42,13 +42,16 @@ class LocalAggregator:
         self.weights: list[float] = []
 
     def begin(self, options: Mapping[str, Any]) -> None:
+        """Tell a robust merger which entries are `untrained`, and so do not count in distances."""
         if isinstance(self.merger, RobustMerger):
             self.merger.untrained = frozenset(options.get("untrained", ()))
 
     def merges_any_form(self) -> bool:
+        """Return False, since each update must have the names and shapes of the model."""
         return False
 
     def add(self, client: RoleInstanceID, update: Any, weight: float) -> float:
+        """Merge a client's parameters, and return the weight that they have got."""
         if self.merger is not None:
             merger: Any = as_kv_merger(self.merger)
             merger.push(client, update)
@@ -60,28 +63,34 @@ class LocalAggregator:
         return weight
 
     def weighting(self) -> float | None:
+        """Return the limit for a client's weight, or None if all clients count the same."""
         if self.weighted:
             return math.inf
         return None
 
     def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:
+        """Take the mean that a secure sum has revealed, in place of the clients' single updates."""
         self.sum.add(update)
         self.weights.append(1.0)
 
     def terms_of_sums(self, tensors: bool) -> Mapping[str, Any] | None:
+        """Return how workers must weight updates to add them up, or None for a robust merger."""
         if self.merger is None:
             return {"max_weight": self.weighting()}
         return None
 
     def add_sum(self, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]) -> None:
+        """Add the exact sum of some clients' updates, given their weights and the sum's `parts`."""
         self.sum.add_parts(parts)
         self.weights += weights.values()
 
     def merge(self) -> Any:
+        """Return the weighted mean of the added updates, or the result of the robust merger."""
         if self.merger is None:
             return self.sum.value(total_weight(self.weights))
         return self.merger.merge()
 
     def step(self, model: Mapping[str, Any], proposal: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the parameters after the server optimiser's step from `model` towards `proposal`."""
         assert self._optimizer is not None
         return self._optimizer.next_model(model, proposal)

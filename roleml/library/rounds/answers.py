@@ -132,20 +132,21 @@ class Answers:
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
         new = {client: message for client, message in messages.items() if client not in back}
-        tasks = backend_of(self._role).call(self._role, self._channel, new, self._key, self._put)
+        tasks = backend_of(self._role).call(self._role, self._channel, new, self._key, self._enqueue)
         self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Record a change that was reported to a member handler. May be called from any thread."""
+        """Report that a client is lost, back or has left. Any thread may call this."""
         if change == "back" or not (self._waits or change == "joined"):
-            self._put(client, change)
+            self._enqueue(client, change)
 
-    def _put(self, client: RoleInstanceID, news: _News) -> None:
+    def _enqueue(self, client: RoleInstanceID, news: _News) -> None:
+        """Queue an ended task or a change of presence for `until`, with its time of arrival."""
         self._arrived.put((client, news, time.monotonic()))
 
     def interrupt(self, client: RoleInstanceID) -> None:
         """End the current or next `until` early, as there is news of a client. Any thread may call this."""
-        self._put(client, None)
+        self._enqueue(client, None)
 
     def lose(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client, and cancel its task. May be called from any thread."""
@@ -157,7 +158,7 @@ class Answers:
         `needed` has no effect. Released programs may pass it.
         """
         while self._calls:
-            wait_s = min([deadline.next_wait_s(), *self._due_in_s()])
+            wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
             try:
                 with waiting():
                     client, news, at_s = self._arrived.get(timeout=wait_s)
@@ -166,7 +167,7 @@ class Answers:
                 exhausted = deadline.exhausted
                 for client, by_s in list(self._return_by_s.items()):
                     if by_s <= now or exhausted:
-                        yield self._give_up(client, now)
+                        yield self._mark_lost(client, now)
                 if exhausted or not self._calls:
                     return
                 names = ", ".join(str(client) for client in sorted(self._calls))
@@ -179,14 +180,14 @@ class Answers:
             if news is None:
                 return
             if isinstance(news, str):
-                yield from self._take_change(client, news, at_s)
+                yield from self._handle_presence(client, news, at_s)
             elif isinstance(news, BatchCall):
-                self._take_reply(news, at_s)
+                self._unpack_batch(news, at_s)
             else:
-                yield from self._take_outcome(client, news, at_s)
+                yield from self._handle_ended_task(client, news, at_s)
             del news  # an answer may be large, and the next one far away
 
-    def _due_in_s(self) -> Iterator[float]:
+    def _timer_delays_s(self) -> Iterator[float]:
         """Yield the seconds until a lost client is given up, and until lost clients are called again."""
         if self._return_by_s:
             yield max(0.0, min(self._return_by_s.values()) - time.monotonic())
@@ -194,17 +195,19 @@ class Answers:
             yield poll_s(ASK_AGAIN_S) if self._lost.keys() <= self._known_away() else ASK_AGAIN_S
 
     def _known_away(self) -> set[RoleInstanceID]:
-        """Return the clients whose return will be reported to `record`."""
+        """Return the clients that are known to be offline, so that they need not be polled."""
         return set()
 
-    def _take_reply(self, call: BatchCall, at_s: float) -> None:
+    def _unpack_batch(self, call: BatchCall, at_s: float) -> None:
+        """Queue the ended tasks of a batch call, and call its moved clients again."""
         for client, task in call.read():
             self._arrived.put((client, task, at_s))
         moved = call.take_moved()
         if moved:
             self.ask({client: self._calls[client].message for client in moved if client in self._calls})
 
-    def _take_change(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
+    def _handle_presence(self, client: RoleInstanceID, change: MemberChange, at_s: float) -> Iterator[Answer]:
+        """Apply a change of a client's presence at the time `at_s`. Yield an answer if the client is lost."""
         call = self._calls.get(client)
         if call is not None and call.since_s <= at_s:  # otherwise, it concerns an earlier call
             if change == "back":
@@ -215,17 +218,19 @@ class Answers:
                 self._return_by_s[client] = at_s + RETURN_S
                 self._role.logger.info("%s is offline or busy; waiting up to %.0f s for it", client, RETURN_S)
             else:
-                yield self._give_up(client, at_s)
+                yield self._mark_lost(client, at_s)
         if change == "left" and client in self._absent:
             self._absent.pop(client).task.cancel()
 
-    def _give_up(self, client: RoleInstanceID, at_s: float) -> Answer:
+    def _mark_lost(self, client: RoleInstanceID, at_s: float) -> Answer:
+        """Stop waiting for a client, but leave its task open. Return an answer that says it is lost."""
         self._return_by_s.pop(client, None)
         call = self._absent[client] = self._calls.pop(client)
         error = HandlerError(f"{client} was lost")
         return Answer(client, call.message, None, error, True, at_s - call.since_s)
 
-    def _take_outcome(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
+    def _handle_ended_task(self, client: RoleInstanceID, task: Invocation, at_s: float) -> Iterator[Answer]:
+        """Yield the answer of a task that has ended, unless it is outdated or has to be called again."""
         if client in self._absent:
             calls = self._absent
         else:

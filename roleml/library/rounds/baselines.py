@@ -68,18 +68,17 @@ class Baselines:
         frozen = frozen_weights_of(model)
         if frozen is not None and frozen.record.changing:
             training["changing"] = sorted(frozen.record.changing)
-        if own is None:
+        params = own
+        if params is None:
             params = dict.fromkeys(clients, self._aggregation.sent(model.get_params()))
-        else:
-            params = own
         common = {each: Message(test, {"update": params[each]}) for each in clients if each in params}
         tests = {
-            "local": self._tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
-            "common": self._tests("evaluate", common),
+            "local": self._collect_tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
+            "common": self._collect_tests("evaluate", common),
         }
         for pool in self._role.ctx.members(POOLED):
             trained = self._role.call_task(pool, "train-alone", {**training, "returns_model": True}).result()
-            tests["pooled"] = self._tests("evaluate", dict.fromkeys(alone, Message(test, trained)))
+            tests["pooled"] = self._collect_tests("evaluate", dict.fromkeys(alone, Message(test, trained)))
         rows: dict[str, dict[str, Any]] = {
             actor: {
                 "samples": int(size),
@@ -88,7 +87,7 @@ class Baselines:
             for actor, (size, _) in sorted(tests["common"].items(), key=lambda item: (len(item[0]), item[0]))
         }
         whole = [row for row in rows.values() if row.keys() >= tests.keys()]
-        means = {kind: _mean([(row["samples"], row[kind]) for row in whole]) for kind in tests}
+        means = {kind: _weighted_metrics([(row["samples"], row[kind]) for row in whole]) for kind in tests}
         return {
             "metric": metric
             or next((name for name in ("accuracy", *means["common"]) if name in means["common"]), "loss"),
@@ -96,10 +95,10 @@ class Baselines:
             "mean": means,
         }
 
-    def _tests(
+    def _collect_tests(
         self, task: str, messages: Mapping[RoleInstanceID, Message]
     ) -> dict[str, tuple[float, dict[str, float]]]:
-        """Return the number of samples and the metrics of each actor that has tested a model."""
+        """Call a task that tests a model. Return the number of samples and the metrics, by actor."""
         found = {}
         for answer in self._pool.ask(task, messages):
             try:
@@ -120,7 +119,8 @@ class Baselines:
         return found
 
 
-def _mean(tests: Sequence[tuple[float, Mapping[str, float]]]) -> dict[str, float]:
+def _weighted_metrics(tests: Sequence[tuple[float, Mapping[str, float]]]) -> dict[str, float]:
+    """Return the weighted mean of each metric, given pairs of a sample count and metrics. Skip NaN."""
     found = {}
     for name in dict.fromkeys(name for _, metrics in tests for name in metrics):
         known = [(size, each[name]) for size, each in tests if not math.isnan(each.get(name, math.nan))]

@@ -143,6 +143,7 @@ class BaseCoordinator(Role):
 
     @property
     def _waits(self) -> bool:
+        """True if rounds wait for offline clients: `wait_for_lost`, or by default with checkpoints."""
         if self.wait_for_lost is None:
             return self.keeps_checkpoints
         return self.wait_for_lost
@@ -154,12 +155,13 @@ class BaseCoordinator(Role):
         return f"{self._progress.run}/{number}"
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
-        """See `leave_best_so_far`."""
+        """Load the best model of a cancelled run, and return its metrics: see `leave_best_so_far`."""
         return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
 
     # the task `run` of a subclass calls these three
 
     def _rounds_to_run(self, asked: int | None) -> int:
+        """Return the number of rounds that the caller has `asked` for, or else the option `rounds`."""
         rounds = self.rounds if asked is None else asked
         self.require(rounds is not None, "a run needs 'num_rounds', or the coordinator the option 'rounds'")
         assert rounds is not None
@@ -167,7 +169,7 @@ class BaseCoordinator(Role):
 
     @contextmanager
     def _exclusive_run(self, arguments: list[Any], rounds: int) -> Iterator[None]:
-        """Prepare to continue the run with these arguments, if it was interrupted or had fewer rounds."""
+        """Allow only one run at a time. Resume an earlier one if it had the same `arguments`."""
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
             finished = self.__finished
@@ -187,7 +189,7 @@ class BaseCoordinator(Role):
             self._running.release()
 
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
-        """Run the rounds. `train` returns the next round, or the reason why the run ends."""
+        """Train, test and save each round, and return the result. `train` gives a round, or why to stop."""
         progress = self.__begin_run(rounds)
         reason = None
         if progress.rounds_done:
@@ -207,7 +209,7 @@ class BaseCoordinator(Role):
             self._test(this)
             if unmoved is not None:
                 unmoved.check(self.model(), this)
-            self.__count(this, progress)
+            self.__add_to_progress(this, progress)
             self._tell(this)
             self.save_checkpoint()
         return self.__end_run(progress, rounds, reason)
@@ -240,6 +242,7 @@ class BaseCoordinator(Role):
             this.evaluation = self._evaluate()
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
+        """Test the model on a dataset of the server. The metrics' names tell the `part`, as in `val_loss`."""
         return self._round_tests.at_server(self.model(), dataset, part)
 
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
@@ -280,6 +283,7 @@ class BaseCoordinator(Role):
             model.set_params(current)
 
     def _tell(self, this: Round) -> None:
+        """Emit the event `round-completed`, and log the round's metrics."""
         self.round_completed.emit(args=this.to_args())
         self.metrics.log(this.number + 1, **this.to_metrics())
 
@@ -296,6 +300,7 @@ class BaseCoordinator(Role):
         return tested
 
     def __begin_run(self, rounds: int) -> Progress:
+        """Return the progress of the interrupted run, or of a new one, and log that rounds begin."""
         progress = self._interrupted
         self._interrupted = None
         if progress is None:
@@ -349,10 +354,10 @@ class BaseCoordinator(Role):
         is_scaled_loss = plain_name(metric) == "loss" and getattr(self.model(), "scales_target", False)
         return bool(is_scaled_loss) and self.__stored_scores.may_have_standardised_loss
 
-    def __count(self, this: Round, progress: Progress) -> None:
+    def __add_to_progress(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""
         if self.algorithm.partial is True:
-            result = this.measured
+            result: dict[str, Any] | None = this.measured
         else:
             result = this.result
         progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds

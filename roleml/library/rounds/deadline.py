@@ -50,12 +50,12 @@ class RoundDeadline:
         if self._given != "auto":
             return self._given
         if len(self._seconds) >= NEEDED:
-            return learned(self._seconds)
+            return estimate_deadline(self._seconds)
         return None
 
 
-def learned(seconds: Sequence[float]) -> float:
-    """Return a deadline based on the times that clients took."""
+def estimate_deadline(seconds: Sequence[float]) -> float:
+    """Return a deadline for `deadline_s: auto`, given the durations of earlier answers in seconds."""
     middle = median(seconds)
     deviation = DEVIATIONS * median(abs(each - middle) for each in seconds)
     return max(middle + 6 * deviation, 2 * middle, LEAST_S)

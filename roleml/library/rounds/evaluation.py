@@ -27,7 +27,7 @@ from roleml.shared.deadline import Deadline
 
 
 class Measuring:
-    """The metrics of a model, with further `scores`: see `Tally`."""
+    """The evaluation of a model, on local data or from clients' answers. `Tally` computes the `scores`."""
 
     def __init__(self, scores: Collection[str]) -> None:
         if isinstance(scores, str):
@@ -82,7 +82,7 @@ class Measuring:
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
 
-        self._read(answers, take, logger)
+        self._dispatch_tests(answers, take, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
         samples = sum(size for size, own, _ in tests.get("test", {}).values() if "test_accuracy" in own)
@@ -93,7 +93,7 @@ class Measuring:
         return found
 
     def of_sum(self, answers: Iterable[Answer], sums: SecureSums, logger: logging.Logger) -> dict[str, Any]:
-        """Work like `of_clients`, for answers of `evaluate-for-sum`. A sum does not tell the spread."""
+        """Return the clients' mean metrics from a secure sum over their answers to `evaluate-for-sum`."""
         receipts: dict[str | None, dict[Any, Any]] = {}
 
         def take(answer: Answer, part: str | None) -> None:
@@ -101,7 +101,7 @@ class Measuring:
             if receipt is not None:
                 receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
 
-        self._read(answers, take, logger)
+        self._dispatch_tests(answers, take, logger)
         found: dict[str, Any] = {}
         self.tests = tests = dict[str | None, dict[str, None]]()
         for part, held in receipts.items():
@@ -119,10 +119,10 @@ class Measuring:
             found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
         return found
 
-    def _read(
+    def _dispatch_tests(
         self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger
     ) -> None:
-        """Pass on each answer with the part of the data that it is about. Log those that fail."""
+        """Call `take` with each test answer and its data split. Log failures; raise if all failed."""
         arrived = sorted((each for each in answers if not each.lost), key=lambda each: each.client)
         errors = []
         for answer in arrived:
@@ -137,7 +137,7 @@ class Measuring:
             raise RuntimeError(f"no client could test the model; the first error: {errors[0]}") from errors[0]
 
     def compare_schemas(self, answers: Mapping[Any, Mapping[str, Any]], logger: logging.Logger) -> None:
-        """Warn if the same number means different things to two clients, which makes all metrics wrong."""
+        """Warn if the training answers of two clients report different classes, columns or scales."""
         for client, answer in answers.items():
             if isinstance(answer.get("schema"), str) and len(self._schemas) < 2:
                 self._schemas.setdefault(answer["schema"], client)
@@ -165,7 +165,7 @@ class Evaluation(Measuring):
             this.cohort.metrics.setdefault("epsilon", progress.epsilon)
 
     def at_server(self, model: Any, dataset: Any, part: str | None = None) -> dict[str, Any]:
-        """Test a model like `here`. There are no metrics if the clients keep a part of the model."""
+        """Test a model on the server's `dataset`. Return no metrics if the clients keep a part of it."""
         if self._aggregation.algorithm.partial is True:
             return {}
         metrics = self.here(model, dataset, part)

@@ -124,7 +124,7 @@ class LocalTrainer:
         self.accept(request)  # a protected client does not tell that it has no samples
         if count_samples(data) == 0 and not self.private:
             return nothing
-        answer = self._trained(model, data, request)
+        answer = self._train_and_pack(model, data, request)
         if self.passes.samples == 0 and not self.private:
             return nothing
         return answer
@@ -132,12 +132,13 @@ class LocalTrainer:
     def update(self, model: Any, data: Any, request: Request) -> Any:
         """Train like `answer`, also without samples, and return only the update."""
         self.accept(request)
-        answer = self._trained(model, data, request)
+        answer = self._train_and_pack(model, data, request)
         if CHANGED_FROZEN in answer:
             raise changed_frozen_error(answer[CHANGED_FROZEN], "a caller of the task 'train'")
         return answer["update"]
 
-    def _trained(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
+    def _train_and_pack(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
+        """Load the request's parameters, train with its algorithm, and return the answer for the server."""
         algorithm = self.use(request.algorithm)
         sent = request.update
         algorithm.require_hooks(type(model))
@@ -173,19 +174,19 @@ class LocalTrainer:
         trained, state = returned
         if not ends_early:
             self.finish(model)
-        self._require_hidden(state, algorithm.spec["type"])
+        self._refuse_revealing_state(state, algorithm.spec["type"])
         changed_frozen = {}
         if isinstance(sent, Mapping) and isinstance(trained, Mapping):
             if frozen is not None:
                 changed_frozen = {name: trained[name] for name in sorted(frozen.record.unreported)}
-            trained = _completed(trained, sent, model, algorithm)
+            trained = _fill_missing_entries(trained, sent, model, algorithm)
         if self.updates.summed:
             if self.private:
                 samples = 1
             else:
                 samples = self.data_size(data, request.caller)
             receipt = self.hold(request, trained, samples, local.metrics)
-            return {"update": receipt, "data_size": 1, **({} if self.private else _schema(data))}
+            return {"update": receipt, "data_size": 1, **({} if self.private else _schema_digest(data))}
         answer = {"update": self.updates.pack(trained, sent)}
         if changed_frozen:
             answer[CHANGED_FROZEN] = Entries.of(model).sent(changed_frozen)
@@ -198,7 +199,7 @@ class LocalTrainer:
         answer |= {
             "data_size": self.data_size(data, request.caller),
             "metrics": local.metrics,
-            **_schema(data),
+            **_schema_digest(data),
         }
         if state is None:
             return answer
@@ -216,8 +217,8 @@ class LocalTrainer:
         if mu_of(algorithm) is None:
             raise changed_frozen_error(frozen.unreported, f"the algorithm {algorithm.spec['type']!r}")
 
-    def _require_hidden(self, state: Any, name: str) -> None:
-        """Refuse to send a state of an algorithm that would reveal what the steps hide."""
+    def _refuse_revealing_state(self, state: Any, name: str) -> None:
+        """Raise CallerError if the algorithm `name` would send a `state` despite noise or a secure sum."""
         if state is not None:
             text = f"{self._role.id} sends only updates with noise, and the algorithm {name!r} needs more"
             self._role.require(not self.private, f"{text}; use 'fedavg'")
@@ -246,13 +247,13 @@ class LocalTrainer:
         return metrics
 
     def completed(self, result: Mapping[str, Any], prefix: str, seconds: float) -> dict[str, Any]:
-        """Report the current epoch, and return its metrics with a prefix before their names."""
+        """Report the `result` of the epoch that has just ended. Return it with `prefix` before each name."""
         metrics = {f"{prefix}{name}": value for name, value in result.items()}
         self.report({} if self.private or self.updates.summed else metrics, seconds)
         return metrics
 
     def use(self, spec: Mapping[str, Any] | None) -> Algorithm:
-        """Return the algorithm for a round. It is the one of the last round, unless `spec` is different."""
+        """Switch to the algorithm that `spec` names, and return it. An unchanged one keeps its state."""
         spec = spec or Algorithm.spec
         memory = self.memory()
         if spec != memory.algorithm.spec:
@@ -298,7 +299,7 @@ class LocalTrainer:
         return self.updates.private
 
     def memory(self) -> Memory:
-        """Return the large part of the client's state."""
+        """Return the object with the algorithm's state and the residuals of compression."""
         return self._memory
 
     @cached_property
@@ -306,7 +307,7 @@ class LocalTrainer:
         return Memory()
 
     def accept(self, request: Request) -> None:
-        """Use the steps of a request, or raise CallerError."""
+        """Set up the update steps that a request names. Raises CallerError if this client refuses them."""
         self.updates.prepare(request.caller, request.updates)
 
     def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
@@ -321,7 +322,7 @@ class LocalTrainer:
         )
 
     def report(self, metrics: dict[str, Any], seconds: float) -> None:
-        """Tell of a completed epoch. A protected client has no metrics."""
+        """Log the metrics and the duration of an epoch. With noise or secure sums, `metrics` is empty."""
         self.log({**metrics, "seconds": seconds})
 
     def log(self, values: Mapping[str, Any]) -> None:
@@ -395,7 +396,7 @@ def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
         model.set_params({**Entries.of(model).sent(own), **params})
 
 
-def _completed(
+def _fill_missing_entries(
     trained: Mapping[str, Any], sent: Mapping[str, Any], model: Any, algorithm: Algorithm
 ) -> dict[str, Any]:
     """Return an algorithm's update with all names that the server has sent.
@@ -408,7 +409,7 @@ def _completed(
     return {name: trained[name] for name in sent}
 
 
-def _schema(data: Any) -> dict[str, str]:
+def _schema_digest(data: Any) -> dict[str, str]:
     """Return the digest of the data's classes and columns, which all clients must have in common."""
     if isinstance(data, Batches):
         return {"schema": data.dataset.schema.digest}
@@ -416,7 +417,7 @@ def _schema(data: Any) -> dict[str, str]:
 
 
 def _fixed_statistics(model: Any) -> AbstractContextManager[Any]:
-    """Let a protected client train with the statistics of the server, since its own would reveal data."""
+    """Return a context that freezes batch-norm statistics, which would reveal a private client's data."""
     if hasattr(model, "fixed_statistics"):
         return cast("AbstractContextManager[Any]", model.fixed_statistics())
     if "torch" not in sys.modules:

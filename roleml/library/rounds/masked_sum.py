@@ -45,6 +45,7 @@ class MaskedSum(PartialSum):
         return super().add(answer, late_weight=late_weight)
 
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
+        """Check a client's receipt for its masked update. Return the answer, or None without samples."""
         self.round.lost.discard(answer.client)
         given = named(answer.result())
         if given.get("update") is None and given.get("data_size") == 0:
@@ -59,6 +60,7 @@ class MaskedSum(PartialSum):
         return super().next_model(known)
 
     def complete(self) -> bool:
+        """Run the secure aggregation over the receipts. Return False if dropouts call for further answers."""
         if self._is_complete:
             return True
         this = self.round
@@ -74,7 +76,7 @@ class MaskedSum(PartialSum):
         try:
             total = self._sums.add_up(receipts, at_least=min(this.cohort.at_least, len(receipts)))
         except TooFewClientsError as error:
-            self._record(error, this)
+            self._record_dropouts(error, this)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
             left_early = len(receipts) < self._secure.threshold and (this.lost or this.failed)
             if error.lost and self._sums.deadline_s is not None:
@@ -86,10 +88,10 @@ class MaskedSum(PartialSum):
                 raise TooFewClientsError(f"{error}; the round cannot begin again, as {reason}") from error
             self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
             return False
-        self._record(total, this)
+        self._record_dropouts(total, this)
         this.update_nbytes += total.received_nbytes
         if total.values["weight"] > 0:
-            means = self._merge(total, this)
+            means = self._merge_unmasked(total, this)
             this.answers.update({client: answers[client] | means for client in total.clients})
         else:
             for client in total.clients:
@@ -110,14 +112,15 @@ class MaskedSum(PartialSum):
             self.count -= 1
         return bool(offline)
 
-    def _record(self, outcome: Total | TooFewClientsError, this: Round) -> None:
+    def _record_dropouts(self, outcome: Total | TooFewClientsError, this: Round) -> None:
+        """Add the bytes and the lost and failed clients of a secure sum, or of its attempt, to the round."""
         this.nbytes += outcome.nbytes
         this.lost.update(outcome.lost)
         for client, reason in outcome.failed.items():
             self._fail(client, reason)
 
-    def _merge(self, total: Total, this: Round) -> dict[str, Any]:
-        """Give the mean to the aggregator. Return the means that stand for each client's own numbers."""
+    def _merge_unmasked(self, total: Total, this: Round) -> dict[str, Any]:
+        """Give the unmasked mean to the aggregator. Return the clients' mean size, weight and metrics."""
         merged, others = self._entries.split(
             self._secure.mean(total.values, self._updates.layout_of(this.sent))
         )

@@ -26,9 +26,11 @@ class Memory(HeldTerms):
         self.updates = Pipeline(())
 
     def nbytes(self) -> int:
+        """Return the size of the arrays that `free` would release."""
         return size_of([self.algorithm.state_dict(), self.updates.lost, self.arrays])
 
     def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
+        """Release the large arrays. Return them, and a function that puts them back."""
         cls = type(self.algorithm)
         spec = self.algorithm.spec
         state = self.algorithm.state_dict()

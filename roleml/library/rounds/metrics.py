@@ -48,8 +48,8 @@ _REVERSED = frozenset(("neg", "negative", "minus", "inverse"))
 
 
 def mode_of(metric: str) -> Mode | None:
-    """Return the direction of a metric by its name, or None if it is unknown."""
-    words = _words(metric.removeprefix(CLIENTS))
+    """Return "min" or "max" for a metric's name, as low or high values are better. None if unknown."""
+    words = _split_words(metric.removeprefix(CLIENTS))
     while len(words) > 1 and (words[-1] in _ADDITIONS or words[-1].isdigit()):
         words.pop()
     if not _REVERSED.isdisjoint(words):
@@ -68,20 +68,21 @@ def of_part(part: str | None, metrics: Mapping[str, Any]) -> dict[str, Any]:
     if part is None:
         return dict(metrics)
     return {
-        CLIENTS * name.startswith(CLIENTS) + PREFIXES[part] + _without_part(name): value
+        CLIENTS * name.startswith(CLIENTS) + PREFIXES[part] + _strip_prefixes(name): value
         for name, value in metrics.items()
     }
 
 
 def plain_name(metric: str) -> str:
     """Return the name of a metric as a model reports it: `loss` for `clients.val_loss.worst`."""
-    name = _without_part(metric)
+    name = _strip_prefixes(metric)
     if name.endswith(DETAILS):
         return name.rpartition(".")[0]
     return name
 
 
-def _without_part(metric: str) -> str:
+def _strip_prefixes(metric: str) -> str:
+    """Remove `clients.`, and `val_` or `test_`, from the start of a metric's name."""
     return metric.removeprefix(CLIENTS).removeprefix(PREFIXES.get(part_of(metric) or "", ""))
 
 
@@ -133,7 +134,7 @@ def checked_test(answer: Any) -> tuple[float, dict[str, float]]:
 def failed_loss(metrics: Mapping[str, Any]) -> str | None:
     """Return the name of a loss that is not finite, if there is one."""
     for name, value in metrics.items():
-        if "loss" in _words(str(name)) and isinstance(value, float) and not math.isfinite(value):
+        if "loss" in _split_words(str(name)) and isinstance(value, float) and not math.isfinite(value):
             return name
     return None
 
@@ -179,6 +180,6 @@ def summary(
     return found
 
 
-def _words(name: str) -> list[str]:
+def _split_words(name: str) -> list[str]:
     """Split a name such as `valLoss`, `val_loss` or `val/loss` into words, in lower case."""
     return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z][a-z])", " ", name).lower())

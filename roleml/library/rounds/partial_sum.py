@@ -90,7 +90,7 @@ class PartialSum:
         return messages_for({client: {**options, **own[client], **common} for client in own}, payloads)
 
     def summable(self, requests: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
-        """Return `requests` to which the workers of a simulation answer with sums, where those are smaller.
+        """Mark training requests so that the pool's backend may add their updates up, which saves bytes.
 
         The caller must `add` each of their answers, and cannot read its update.
         """
@@ -173,7 +173,7 @@ class PartialSum:
         except ValueError as error:
             self._fail(owner, error)
             return
-        arrays, others = self._split(params, sent, None)
+        arrays, others = self._split_for_merger(params, sent, None)
         used_weight = self._aggregator.add(owner, arrays, weight)
         if used_weight:
             self.round.votes.add(others)
@@ -195,11 +195,11 @@ class PartialSum:
         """
         self._require_open()
         this = self.round
-        mean = self._mean()
+        mean = self._require_plain_mean()
         given: Any = other.to_message() if isinstance(other, PartialSum) else other
         if not isinstance(given, Mapping) or "terms" not in given:
             raise ValueError("this is not a sum; pass a PartialSum, or the result of its 'to_message'")
-        if given["terms"] != self._terms:
+        if given["terms"] != self._fingerprint:
             raise ValueError("the sums have different models, algorithms, steps or weights; begin both alike")
         twice = this.answers.keys() & given["answers"].keys()
         if twice:
@@ -235,12 +235,12 @@ class PartialSum:
             RuntimeError: the sum has noise, and has become a model.
         """
         this = self.round
-        mean = self._mean()
+        mean = self._require_plain_mean()
         if self._updates.private:
             self._require_open()
             self._is_passed_on = True
         return {
-            "terms": self._terms,
+            "terms": self._fingerprint,
             "sum": mean.sum.parts(),
             "weights": list(mean.weights),
             "repeated": list(self._repeated),
@@ -252,13 +252,13 @@ class PartialSum:
     @property
     def samples(self) -> float:
         """The number of samples of the clients in the sum."""
-        return math.fsum(answer["data_size"] for answer in self._answers())
+        return math.fsum(answer["data_size"] for answer in self._merged_answers())
 
     @property
     def metrics(self) -> dict[str, float]:
         """The metrics of the clients' training, as means over their samples."""
         terms: dict[str, list[tuple[float, float]]] = {}
-        for answer in self._answers():
+        for answer in self._merged_answers():
             for name, value in named(answer.get("metrics")).items():
                 value = as_number(value)
                 if isinstance(value, int | float) and math.isfinite(value):
@@ -269,7 +269,7 @@ class PartialSum:
         }
 
     def complete(self) -> bool:
-        """End a round that has enough answers. Return False if it has to begin again."""
+        """Finish a secure sum, and return False if it needs further answers. A plain sum returns True."""
         return True
 
     def next_model(self, known: int | None = None) -> Any:
@@ -299,7 +299,7 @@ class PartialSum:
 
     def _merge_changed_frozen(self) -> dict[str, Any]:
         """Return the mean of the frozen weights that clients have begun to change, and free their values."""
-        answers = self._answers()
+        answers = self._merged_answers()
         if not any(CHANGED_FROZEN in answer for answer in answers):
             return {}
         first_values = first_frozen_values(self._step.described_model)
@@ -317,10 +317,12 @@ class PartialSum:
             )
         return mean
 
-    def _answers(self) -> list[Mapping[str, Any]]:
+    def _merged_answers(self) -> list[Mapping[str, Any]]:
+        """Return the answers in this sum, including late ones, without their updates."""
         return [*self.round.answers.values(), *self.round.late_answers.values(), *self._repeated]
 
     def _require_open(self) -> None:
+        """Raise RuntimeError if `next_model` has been called."""
         if self._is_closed:
             raise RuntimeError("this sum has become a model already; begin a new one for the next round")
 
@@ -336,8 +338,8 @@ class PartialSum:
             before = {name: before.get(name) for name in sent}  # without second names of tied weights
         return before is not None and before is not sent and digest_of(before) != digest_of(sent)
 
-    def _mean(self) -> LocalAggregator:
-        """Return the aggregator, if another sum can be added to it."""
+    def _require_plain_mean(self) -> LocalAggregator:
+        """Return the local aggregator. Raises ValueError if the merger or a step forbids adding two sums."""
         mean = self._aggregator
         if not isinstance(mean, LocalAggregator) or mean.merger is not None:
             raise ValueError("only sums for a mean can be added; add the single answers to one sum")
@@ -346,17 +348,22 @@ class PartialSum:
         return mean
 
     @cached_property
-    def _terms(self) -> list[Any]:
-        """All that two sums must have in common."""
+    def _fingerprint(self) -> list[Any]:
+        """The model's checksum, the algorithm, the steps and the weighting, which added sums must share."""
         steps = list(map(str, self._updates.specs))
-        return [digest_of(self.round.sent), repr(self._algorithm.spec), steps, self._mean().weighted]
+        return [
+            digest_of(self.round.sent),
+            repr(self._algorithm.spec),
+            steps,
+            self._require_plain_mean().weighted,
+        ]
 
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         """Merge an update. Return the rest of the answer, or None if the client has no samples."""
         this = self.round
         if isinstance(answer.value, Mapping) and isinstance(answer.value.get("update"), Summed):
             return self._take_summed(answer.client, dict(answer.value))
-        update, rest = self._checked(answer)
+        update, rest = self._unpack_answer(answer)
         if update is not None:
             if late_weight is not None and CHANGED_FROZEN in rest:
                 first_values = first_frozen_values(self._step.described_model)
@@ -364,8 +371,10 @@ class PartialSum:
                 rest[CHANGED_FROZEN] = apply_change(first, first, rest[CHANGED_FROZEN], late_weight)
             merged = update
             others: dict[str, Any] = {}
-            if not self._is_own(rest):
-                merged, others = self._split(update, answer.message.payloads["update"], late_weight)
+            if not self._has_custom_form(rest):
+                merged, others = self._split_for_merger(
+                    update, answer.message.payloads["update"], late_weight
+                )
             if self._updates.private:
                 weight = 1.0
             else:
@@ -379,7 +388,7 @@ class PartialSum:
         return None
 
     def _take_summed(self, client: RoleInstanceID, rest: dict[str, Any]) -> dict[str, Any]:
-        """Record an answer that a group trainer has checked. With the first one, merge the group's sum."""
+        """Record an answer whose update the backend has summed. The first such answer brings that sum."""
         this = self.round
         summed = rest.pop("update")
         if summed.pending:
@@ -396,7 +405,7 @@ class PartialSum:
         return {**rest, "weight": summed.weights[client]}
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
-        """Log a failure. Of the clients that raise the same error in a round, two get a warning."""
+        """Record and log that a client has failed. Only the first two with the same error get a warning."""
         this = self.round
         log = self._role.logger
         cause = str(reason).replace(str(client), "")
@@ -412,13 +421,15 @@ class PartialSum:
         # the log gets an error itself, and adds its frames
         (log.info if before else log.warning)("round %d continues without %s: %s", this.shown, client, reason)
 
-    def _is_own(self, answer: Mapping[str, Any]) -> bool:
+    def _has_custom_form(self, answer: Mapping[str, Any]) -> bool:
         """Tell whether an answer is not a model, but something that a merger of one's own understands."""
         plain = not (self._updates or self._step.late_answers)
         return plain and answer.get("own_form") is True and self._aggregator.merges_any_form()
 
-    def _split(self, update: Any, before: Any, late_weight: float | None) -> tuple[Any, dict[str, Any]]:
-        """Return the entries of an update that the merger gets, and the others."""
+    def _split_for_merger(
+        self, update: Any, before: Any, late_weight: float | None
+    ) -> tuple[Any, dict[str, Any]]:
+        """Split an update into averaged and other entries. A late one becomes its change since `before`."""
         sent = self.round.sent
         whole = {name: update[name] for name in self._entries.without_form(sent)}
         if whole:
@@ -430,7 +441,7 @@ class PartialSum:
         merged, others = self._entries.split(update)
         return merged, others | whole
 
-    def _checked(self, given: Answer) -> tuple[Any, dict[str, Any]]:
+    def _unpack_answer(self, given: Answer) -> tuple[Any, dict[str, Any]]:
         """Return the parameters in a client's answer, and the rest. Count their bytes, even if invalid.
 
         The parameters are None if the client has no samples.
@@ -452,7 +463,7 @@ class PartialSum:
         this.update_nbytes += nbytes
         self._algorithm.check(rest, this.params)
         update = self._updates.unpack(update, given.message.payloads["update"], self._role, given.client)
-        if self._is_own(rest):
+        if self._has_custom_form(rest):
             return update, rest
         # a trainer's own `train` may return only a part of the model
         if rest.get("own_form") is True and isinstance(update, Mapping) and update.keys() & named(this.sent):

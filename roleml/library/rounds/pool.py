@@ -49,7 +49,7 @@ class ClientPool(Clients):
         return sorted(self.all() - self.away())
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Record a change that was reported to a member handler, so that no call waits for a lost client."""
+        """Report that a client has joined, is lost, is back or has left, so that no call waits in vain."""
         super().record(client, change)
         with self._open_lock:
             waiting = list(self._open)
@@ -102,7 +102,7 @@ class ClientPool(Clients):
                 self._role.logger.info("no longer waiting for %s of %s", channel, names)
 
     def calls(self, channel: str, *, key: str = "", waits: bool = False) -> Answers:
-        """Return calls of a task to which more clients can be added at any time, as without rounds.
+        """Return an empty set of open calls of the task `channel`, to which `Answers.ask` adds clients.
 
         `key` is the key of the tasks: see `Role.call_task`.
         """

@@ -55,7 +55,7 @@ class Clients:
         return client in self._away
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
-        """Record a change that was reported to a member handler."""
+        """Mark a client as online or offline, given the change that a member handler has got."""
         with self._lock:
             if change in ("lost", "left"):
                 self._away.add(client)
@@ -70,7 +70,7 @@ class Clients:
             self._lock.notify_all()
 
     def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
-        """Wait until there are more than this number of arrivals, but at most `timeout_s`.
+        """Wait until the counter `self.arrivals` exceeds `arrivals`, but at most `timeout_s`.
 
         The wait also ends if a client leaves the relationship.
 
@@ -81,7 +81,7 @@ class Clients:
         task = current_cancellation.get()
         if task is not None and task is not self._waiter:
             self._waiter = task
-            task.when_cancelled(self._wake)
+            task.when_cancelled(self._wake_waiters)
         with waiting(), self._lock:
             self._lock.wait_for(
                 lambda: (
@@ -98,7 +98,8 @@ class Clients:
         else:
             self.wait(arrivals, poll_s(LOOK_EVERY_S))
 
-    def _wake(self) -> None:
+    def _wake_waiters(self) -> None:
+        """Let all threads in `wait` check their condition again."""
         with self._lock:
             self._lock.notify_all()
 

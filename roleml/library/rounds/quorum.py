@@ -40,7 +40,7 @@ class Quorum:
 
     @contextmanager
     def waiting(self) -> Iterator[Quorum]:
-        """Settle the late answers at the end of the context. Raises RuntimeError if all have failed."""
+        """Enclose a round. At its end, add late answers, record stragglers, and raise if all have failed."""
         this = self.total.round
         with self.late.open:  # on exit, cancels the calls of the previous round that still have no answer
             yield self

@@ -22,7 +22,7 @@ _BY_CLIENT = ("asked", "answers", "late_answers", "late", "lost", "empty", "fail
 def sizes(
     clients: int | float, enough: int | float, at_least: int | float, members: int, *, poisson: bool = False
 ) -> tuple[float, int, int]:
-    """Return the number of clients to select, the number of answers that is enough, and the minimum number.
+    """Convert the options `clients`, `enough` and `at_least` to counts, for so many `members`.
 
     With Poisson sampling, the first is an average. The round ends when all selected clients have answered.
 

@@ -37,7 +37,7 @@ _ROUNDING = 1e-14
 
 
 def check_scores(names: Collection[str]) -> None:
-    """Raise ValueError unless one model can have all these scores."""
+    """Raise ValueError if a score is unknown, or if those of classification and regression are mixed."""
     for name in set(names) - set(SCORES):
         raise option_error("scores", f"has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
     if len({name in OF_NUMBERS for name in names}) > 1:
@@ -62,9 +62,9 @@ class Tally:
             raise option_error(
                 "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
             )
-        of_classes = partial(self._add_classes, ignored=getattr(model, "ignore_index", None))
+        of_classes = partial(self._count_classification, ignored=getattr(model, "ignore_index", None))
         if set(self._names) <= set(OF_NUMBERS):
-            add = self._add_numbers
+            add = self._count_regression
         else:
             add = of_classes
         for x, y in data:
@@ -79,7 +79,7 @@ class Tally:
 
     def add(self, message: Any) -> None:
         """Add the counts of a client. Raises ValueError, and adds nothing, if they are malformed."""
-        if not isinstance(message, Mapping) or not all(map(_is_table, message.items())):
+        if not isinstance(message, Mapping) or not all(map(_is_valid_table, message.items())):
             raise ValueError("the answer has no valid counts for 'scores'")
         for name, rows in message.items():
             for *key, count in rows.tolist():
@@ -109,12 +109,13 @@ class Tally:
     def scores(self) -> dict[str, Any]:
         """Return the scores by name, or `{}` without samples."""
         if self._tables["classes"]:
-            found = self._of_classes()
+            found = self._classification_scores()
         else:
-            found = self._of_numbers()
+            found = self._regression_scores()
         return {name: found[name] for name in self._names if name in found}
 
-    def _add_numbers(self, predicted: Array, y: Array) -> None:
+    def _count_regression(self, predicted: Array, y: Array) -> None:
+        """Add a batch's errors and targets to the sums from which MAE, RMSE and R2 follow."""
         if predicted.size != y.size:
             raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts classes")
         y = y.reshape(len(y), -1).astype(float)
@@ -122,7 +123,8 @@ class Tally:
         for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
             self._tables["sums"][key] += value
 
-    def _add_classes(self, chances: Array, y: Array, ignored: int | None = None) -> None:
+    def _count_classification(self, chances: Array, y: Array, ignored: int | None = None) -> None:
+        """Count a batch's predicted probabilities against its labels `y`, except for the label `ignored`."""
         if (chances < 0).any() or (chances > 1).any():
             raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts numbers")
         if chances.size == len(y):
@@ -142,7 +144,7 @@ class Tally:
         self._tables["classes"][size,] += len(y)
         if several:
             true = np.moveaxis(y, 1, -1).reshape(-1, size) > 0.5
-            self._add("hits", np.arange(size), true, chances > 0.5)
+            self._count_keys("hits", np.arange(size), true, chances > 0.5)
         else:
             counted = (
                 (y.ravel() >= 0) & (y.ravel() < size) & (y.ravel() != ignored)
@@ -150,17 +152,19 @@ class Tally:
             chances = chances[counted]
             y = y.ravel()[counted]
             true = y[:, None] == np.arange(size)
-            self._add("pairs", y, chances.argmax(axis=1))
+            self._count_keys("pairs", y, chances.argmax(axis=1))
         if "auc" in self._names:
             odds = np.log(chances + 1e-300) - np.log(1 - chances + 1e-300)
-            self._add("ranks", np.arange(size), true, np.round(odds / _STEP))
+            self._count_keys("ranks", np.arange(size), true, np.round(odds / _STEP))
 
-    def _add(self, name: str, *keys: Array) -> None:
+    def _count_keys(self, name: str, *keys: Array) -> None:
+        """Count each tuple of the broadcast arrays `keys` in the table `name`."""
         columns = (each.ravel().astype(int).tolist() for each in np.broadcast_arrays(*keys))
         for key, count in Counter(zip(*columns, strict=True)).items():
             self._tables[name][key] += count
 
-    def _of_numbers(self) -> dict[str, Any]:
+    def _regression_scores(self) -> dict[str, Any]:
+        """Return MAE, RMSE and R2, as means over the targets, or `{}` without samples."""
         sums = self._tables["sums"]
         if not sums:
             return {}
@@ -173,7 +177,8 @@ class Tally:
         each = absolute / count, np.sqrt(squared / count), r2
         return dict(zip(OF_NUMBERS, np.mean(each, axis=1).tolist(), strict=True))
 
-    def _of_classes(self) -> dict[str, Any]:
+    def _classification_scores(self) -> dict[str, Any]:
+        """Return precision, recall, F1, AUC, the confusion matrix, and the scores of each class."""
         classes, pairs, hits = (self._tables[name] for name in ("classes", "pairs", "hits"))
         (size,) = max(classes, key=classes.__getitem__)
         every = range(size)
@@ -198,17 +203,17 @@ class Tally:
             counted = [1]
         else:
             counted = np.flatnonzero(samples + predicted).tolist()
-        areas = self._areas()
+        areas = self._auc_by_class()
         return {
-            **{name: _mean(values[counted]) for name, values in by_class.items()},
-            "auc": _mean([areas[at] for at in counted if at in areas]),
+            **{name: _mean_or_nan(values[counted]) for name, values in by_class.items()},
+            "auc": _mean_or_nan([areas[at] for at in counted if at in areas]),
             "confusion": confusion.tolist(),
             "per_class": {
                 name: values.tolist() for name, values in (by_class | {"samples": samples}).items()
             },
         }
 
-    def _areas(self) -> dict[int, float]:
+    def _auc_by_class(self) -> dict[int, float]:
         """Return the area under the ROC curve of each class that has samples for and against it."""
         ranks: dict[int, dict[int, list[float]]] = defaultdict(lambda: defaultdict(lambda: [0.0, 0.0]))
         for (at, true, rank), count in self._tables["ranks"].items():
@@ -221,7 +226,8 @@ class Tally:
         return areas
 
 
-def _is_table(item: tuple[Any, Any]) -> bool:
+def _is_valid_table(item: tuple[Any, Any]) -> bool:
+    """Return True if a pair of a name and an array, from a client's tally, has well-formed counts."""
     name, rows = item
     if name not in _KEYS or not isinstance(rows, np.ndarray) or rows.shape[1:] != (_KEYS[name] + 1,):
         return False
@@ -231,7 +237,7 @@ def _is_table(item: tuple[Any, Any]) -> bool:
     return bool(counts and ((rows[:, 0] >= (name == "classes")) & (rows[:, 0] < _MOST_CLASSES)).all())
 
 
-def _mean(values: Any) -> float:
+def _mean_or_nan(values: Any) -> float:
     if len(values):
         return float(np.mean(values))
     return math.nan

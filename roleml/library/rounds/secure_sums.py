@@ -94,11 +94,11 @@ class SecureSums:
         message: Message,
         like: Mapping[str, Any] | None = None,
     ) -> Total:
-        """Call a task of the clients that returns a receipt, and then `add_up`."""
+        """Call a task that makes each client hold some arrays, and return their secure sum: see `add_up`."""
         total = Total()
         answers: dict[str, Any] = {}
         self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
-        return self._add_up(answers, like, total)
+        return self._sum_valid_receipts(answers, like, total)
 
     def add_up(
         self,
@@ -115,13 +115,14 @@ class SecureSums:
             TooFewClientsError: too many clients have left. For another sum, they must hold new values.
             ForgeryError: a key, share or signature of the client that it names is not genuine.
         """
-        nbytes = _size(list(receipts.values()))
+        nbytes = _message_bytes(list(receipts.values()))
         answers = {str(client): receipt for client, receipt in receipts.items()}
-        return self._add_up(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
+        return self._sum_valid_receipts(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
 
-    def _add_up(
+    def _sum_valid_receipts(
         self, answers: Mapping[str, Any], like: Mapping[str, Any] | None, total: Total, at_least: int = 0
     ) -> Total:
+        """Check the clients' receipts, run the protocol with the valid ones, and return `total`."""
         receipts = {}
         wanted = fields_of(like or {})
         for name, answer in answers.items():
@@ -130,7 +131,7 @@ class SecureSums:
             except ValueError as error:
                 total.failed[RoleInstanceID.of(name)] = str(error)
         try:
-            self._run(receipts, max(self.threshold, at_least), total)
+            self._run_protocol(receipts, max(self.threshold, at_least), total)
         except TooFewClientsError as error:
             error.lost = total.lost
             error.failed = total.failed
@@ -141,7 +142,8 @@ class SecureSums:
             total.failed.pop(client, None)
         return total
 
-    def _run(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
+    def _run_protocol(self, receipts: Mapping[str, Receipt], threshold: int, total: Total) -> None:
+        """Run all phases of the secure aggregation, and put the sum and its clients into `total`."""
         require_cryptography()
         from roleml.library.secure.server import ServerSide
 
@@ -171,12 +173,12 @@ class SecureSums:
         take: Callable[[str, Any], None],
         total: Total,
     ) -> None:
-        """Call the clients, and pass on their answers as they arrive. Record those that give none."""
+        """Call a task of the clients, and give each answer to `take`. `total` gets bytes and dropouts."""
         last = None
         nbytes = 0
         for message in messages.values():
             if message is not last:
-                nbytes = _size(message.payloads)
+                nbytes = _message_bytes(message.payloads)
             last = message
             total.nbytes += nbytes
         with self._pool.calls(channel) as answers:
@@ -184,7 +186,7 @@ class SecureSums:
             for answer in self._answers_in_time(answers):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
-                nbytes = _size(answer.value)
+                nbytes = _message_bytes(answer.value)
                 total.nbytes += nbytes
                 total.received_nbytes += nbytes
                 try:
@@ -215,7 +217,7 @@ class SecureSums:
 
 def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:
     """Return a client's answer if it is a receipt for the wanted arrays. Otherwise, raise ValueError."""
-    if not (isinstance(answer, Receipt) and _is_complete(answer)):
+    if not (isinstance(answer, Receipt) and _is_well_formed(answer)):
         raise ValueError("its answer is not a receipt for a secure sum; see EpochTrainer and Summand.hold")
     for each in wanted:
         if each not in answer.fields:
@@ -224,7 +226,8 @@ def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:
     return answer
 
 
-def _is_complete(receipt: Receipt) -> bool:
+def _is_well_formed(receipt: Receipt) -> bool:
+    """Return True if all fields of a client's receipt have the right types and lengths."""
     return (
         [type(each) for each in vars(receipt).values()] == [PublicKeys, tuple, int, int]
         and receipt.bits in BITS
@@ -235,11 +238,12 @@ def _is_complete(receipt: Receipt) -> bool:
     )
 
 
-def _size(value: Any) -> int:
+def _message_bytes(value: Any) -> int:
+    """Return the size of the strings, keys and arrays in a message of the protocol."""
     if isinstance(value, str | bytes):
         return len(value)
     if isinstance(value, Plan | Receipt):
-        return _size(vars(value))
+        return _message_bytes(vars(value))
     if isinstance(value, dict | list | tuple):
-        return sum(map(_size, value.items() if isinstance(value, dict) else value))
+        return sum(map(_message_bytes, value.items() if isinstance(value, dict) else value))
     return int(getattr(value, "nbytes", 0))

@@ -28,21 +28,21 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
     and later ones run side by side unless it has drawn a number, or the model may begin to draw later.
     """
     if role.ctx.seeded:
-        kind = _kind(model, data)
+        kind = _training_signature(model, data)
     else:
         kind = None
     if kind is None or not _draws.get(kind, True):
         yield
         return
     with rng_state.seeded(f"{role.ctx.seed}/{role.id}/{step}"):
-        before = _positions()
+        before = _generator_states()
         yield
         if kind not in _draws:
-            _draws[kind] = _positions() != before or _may_draw_later(model)
+            _draws[kind] = _generator_states() != before or _may_draw_later(model)
 
 
-def _kind(model: Any, data: Any) -> tuple[Any, ...] | None:
-    """Return the classes, functions, rates and switches of a model and its data. None without layers."""
+def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
+    """Return a key that models with the same use of random numbers share. None without torch layers."""
     layers = _layers_of(model)
     if not layers:
         return None
@@ -56,6 +56,7 @@ def _kind(model: Any, data: Any) -> tuple[Any, ...] | None:
 
 
 def _layers_of(model: Any) -> list[Any]:
+    """Return all torch modules within a model, or within its attributes."""
     module: Any = getattr(sys.modules.get("torch.nn"), "Module", ())
     parts = [part for part in (model, *getattr(model, "__dict__", {}).values()) if isinstance(part, module)]
     return [layer for part in parts for layer in part.modules()]
@@ -81,7 +82,8 @@ def _may_draw_later(model: Any) -> bool:
     return OwnCode(model).may_draw_numbers(layer_names)
 
 
-def _positions() -> list[Any]:
+def _generator_states() -> list[Any]:
+    """Return the states of the global random generators, in a form that can be compared."""
     states = rng_state.capture()
     on_devices = [state for name in states if name.startswith("torch.") for state in states[name]]
     arrays = [states["torch"], *on_devices, *states.get("numpy", ())]

@@ -49,7 +49,7 @@ class ServerStep:
         self._named: set[RoleInstanceID] = set()
 
     def describe(self, model: Any) -> None:
-        """Learn what the server's model consists of. Call this at the beginning of a run."""
+        """Record which entries of the server's model are trained, tied or statistics, before a run."""
         self.described_model = model
         self.entries = Entries.of(model)
         seen: set[int] = set()
@@ -63,7 +63,7 @@ class ServerStep:
         return self.algorithm.travelling(self.entries.sent(params))
 
     def leave_out(self, client: RoleInstanceID, this: Round) -> None:
-        """Record that a client has no samples."""
+        """Record in the round that a client has no samples, and warn of it once."""
         this.empty.add(client)
         self.empty.add(client)
         if client not in self._named:
@@ -87,7 +87,7 @@ class ServerStep:
         known: int,
         aggregator: Aggregator,
     ) -> Any:
-        """Return the next parameters, given the merged ones."""
+        """Apply the server's noise, algorithm and optimiser to the `merged` parameters. Return the model."""
         merged = self.entries.sent(merged)  # a second name would undo the changes below
         whole = (
             isinstance(merged, Mapping)
@@ -104,7 +104,7 @@ class ServerStep:
         merged = self.updates.merged(merged, this.sent, cohort)  # the server's noise
         if not whole:
             proposal = self.algorithm.next_model(this.params, merged, answers, known)
-            return self._stepped(this.params, proposal, aggregator)
+            return self._apply_optimizer(this.params, proposal, aggregator)
         # an algorithm need not know how to add flags
         numbers = {**self.entries.statistics(merged), **self.entries.trained(merged)}
         before = {name: this.params[name] for name in numbers}
@@ -116,14 +116,14 @@ class ServerStep:
             )
         trained = self.entries.trained(returned)
         proposal = {**merged, **trained}
-        return {**this.params, **self._stepped(this.params, proposal, aggregator)}
+        return {**this.params, **self._apply_optimizer(this.params, proposal, aggregator)}
 
-    def _stepped(self, model: Any, proposal: Any, aggregator: Aggregator) -> Any:
+    def _apply_optimizer(self, model: Any, proposal: Any, aggregator: Aggregator) -> Any:
         """Return the proposal after the step of the server's optimiser, for the trained entries."""
         if not aggregator.optimizes:
             return proposal
         if not named(model):  # a single array
-            return self._stepped([model], [proposal], aggregator)[0]
+            return self._apply_optimizer([model], [proposal], aggregator)[0]
         trained = self.entries.trained(named(proposal))
         self.role.require(
             trained.keys() <= named(model).keys(),

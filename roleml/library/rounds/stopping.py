@@ -208,22 +208,24 @@ class Goal:
             progress.first_test = number
         if not math.isnan(value):
             own = _tests_with(key, tests or {}) or None
-            clients = len(own) if own else _count(measured, key)
-            self._choose(progress, Best(number, value, dict(measured), params, own, clients), key)
+            clients = len(own) if own else _number_of_testers(measured, key)
+            self._update_best(progress, Best(number, value, dict(measured), params, own, clients), key)
 
     def clients_in(self, measured: Mapping[str, Any]) -> int:
         """Return the number of clients that have measured the metric, or 0 if the server has measured it."""
-        return _count(measured, self._key_in(measured))
+        return _number_of_testers(measured, self._key_in(measured))
 
     def with_scores(self, best: Best, measured: Mapping[str, Any], tests: Tests) -> Best:
         """Return a stored round with the metrics of a new test of its model. Its other metrics stay."""
         metrics = {**best.metrics, **measured}
         key = self._key_in(metrics)
         if key not in measured:
-            return replace(best, metrics=metrics, clients=best.clients or _count(metrics, key))
+            return replace(best, metrics=metrics, clients=best.clients or _number_of_testers(metrics, key))
         own = _tests_with(key, tests) or None
-        clients = len(own) if own else _count(metrics, key)
-        return _kept(Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key)
+        clients = len(own) if own else _number_of_testers(metrics, key)
+        return _copy_for_storage(
+            Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key
+        )
 
     def _key_in(self, measured: Mapping[str, Any]) -> str:
         """Return the name that the metric has in a test: `val_accuracy` for `accuracy`, if there is one."""
@@ -233,8 +235,8 @@ class Goal:
             return validated
         return metric
 
-    def _choose(self, progress: Progress, new: Best, key: str) -> None:
-        """Compare a round with the candidates: the best with all clients, and a later one with fewer."""
+    def _update_best(self, progress: Progress, new: Best, key: str) -> None:
+        """Update the best round and its runner-up in `progress`, given a `new` round and the metric `key`."""
         candidates = sorted(filter(None, [progress.best, progress.runner_up]), key=lambda each: each.round)
         if candidates:
             full = candidates[0]
@@ -250,11 +252,11 @@ class Goal:
             else:
                 progress.full_tests = progress.full_tests + 1
             progress.partial_tests = 0
-            full = leader = _kept(new, key) if wins else full
+            full = leader = _copy_for_storage(new, key) if wins else full
         else:
             progress.partial_tests += 1
             wins = self._beats(new, leader, key)
-            leader = _kept(new, key) if wins else leader
+            leader = _copy_for_storage(new, key) if wins else leader
         if wins:
             progress.last_better = new.round
         if progress.partial_tests > progress.full_tests:
@@ -270,22 +272,24 @@ class Goal:
             progress.runner_up = other
 
     def _beats(self, new: Best, old: Best, key: str) -> bool:
-        """Compare two rounds on their common clients. If their numbers are unknown, the later round wins."""
+        """Return True if `new` scores better than `old` on their common clients, or if that is unknown."""
         if new.covers(old) and old.covers(new):
             return self._is_better(new.value, old.value)
         ours = new.tests or {}
         theirs = old.tests or {}
         common = sorted(ours.keys() & theirs.keys())
-        value, than = (self._value([tests[client] for client in common], key) for tests in (ours, theirs))
+        value, than = (
+            self._pooled_metric([tests[client] for client in common], key) for tests in (ours, theirs)
+        )
         return self._is_better(value, than)
 
-    def _value(self, tests: Collection[Any], key: str) -> float:
-        """Return a metric of some clients' tests, or NaN if they do not tell it."""
+    def _pooled_metric(self, tests: Collection[Any], key: str) -> float:
+        """Return the metric `key` over some clients' tests together, or NaN if a secure sum hides them."""
         from roleml.library.rounds.scores import Tally
 
         if None in tests:
             return math.nan
-        if _is_score(key) and (tallies := [tally for _, _, tally in tests if tally is not None]):
+        if _needs_tally(key) and (tallies := [tally for _, _, tally in tests if tally is not None]):
             total = Tally([plain_name(key)])
             for tally in tallies:
                 total.add(tally)
@@ -318,6 +322,7 @@ class Goal:
         return None
 
     def _is_better(self, value: float, than: float) -> bool:
+        """Return True if `value` is a better value of the goal's metric `than` the other, or that is NaN."""
         if math.isnan(than):
             return True
         if self.mode_of(self.metric or "") == "min":
@@ -326,19 +331,19 @@ class Goal:
 
 
 def _tests_with(key: str, tests: Tests) -> dict[str, Any]:
-    """Return the tests that count in a metric. A client's value may be missing, or NaN."""
+    """Return the test of each client that has a value for the metric `key`; none for a server's metric."""
     if not key.startswith(CLIENTS):
         return {}
     (name,) = of_part(part_of(key), {plain_name(key): None})
     return {
         client: test
         for client, test in tests.get(part_of(key), {}).items()
-        if test is None or _is_score(key) or not math.isnan(test[1].get(name, math.nan))
+        if test is None or _needs_tally(key) or not math.isnan(test[1].get(name, math.nan))
     }
 
 
-def _count(measured: Mapping[str, Any], key: str) -> int:
-    """Return the number of clients that have measured a metric. A score has no number of its own."""
+def _number_of_testers(measured: Mapping[str, Any], key: str) -> int:
+    """Return the number of clients that have measured the metric `key`, or 0 for a server's metric."""
     if not key.startswith(CLIENTS):
         return 0
     counts = (
@@ -347,15 +352,16 @@ def _count(measured: Mapping[str, Any], key: str) -> int:
     return int(max(counts, default=0))
 
 
-def _is_score(key: str) -> bool:
+def _needs_tally(key: str) -> bool:
+    """Return True if a metric, such as F1, follows from pooled counts and not from a mean."""
     from roleml.library.rounds.scores import SCORES
 
     return plain_name(key) in SCORES and not key.endswith(DETAILS)
 
 
-def _kept(best: Best, key: str) -> Best:
+def _copy_for_storage(best: Best, key: str) -> Best:
     """Return a round with its own copy of the parameters, and without the tallies that it does not need."""
     tests = best.tests
-    if tests and not _is_score(key):
+    if tests and not _needs_tally(key):
         tests = {client: test and (*test[:2], None) for client, test in tests.items()}
     return replace(best, params=copy.deepcopy(best.params), tests=tests)

@@ -86,6 +86,7 @@ class StoredScores:
 
 
 def _warn_of_other_value(stored: Best, renewed: Best, goal: Goal, logger: logging.Logger) -> None:
+    """Warn if a stored round's metric differs from its new measurement by more than rounding."""
     if not math.isclose(renewed.value, stored.value, rel_tol=_ROUNDING):
         logger.warning(
             "another version of RoleML has stored round %d with the %s %.4g, and this version measures "

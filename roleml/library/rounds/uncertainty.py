@@ -64,17 +64,17 @@ def intervals_of(
     found = {}
     with np.errstate(all="ignore"):
         if counted:
-            found = _of_scores(counted, *predictions, groups, getattr(model, "ignore_index", None))
-        for losses in _losses(*predictions):
+            found = _score_intervals(counted, *predictions, groups, getattr(model, "ignore_index", None))
+        for losses in _candidate_losses(*predictions):
             for name in numbers.keys() - {"accuracy"}:
                 if math.isclose(numbers[name], losses.mean(), rel_tol=_ROUNDING):
-                    found[name] = _of_losses(numbers[name], _group_means(losses, groups))
+                    found[name] = _loss_interval(numbers[name], _group_means(losses, groups))
     if not is_grouped:
-        return interval_of_accuracy(metrics, samples) | _named(dict(sorted(found.items())))
-    for hits in _hits(*predictions) if "accuracy" in numbers else ():
+        return interval_of_accuracy(metrics, samples) | _flatten_intervals(dict(sorted(found.items())))
+    for hits in _candidate_hits(*predictions) if "accuracy" in numbers else ():
         if math.isclose(numbers["accuracy"], hits.mean(), rel_tol=_ROUNDING):
-            found.setdefault("accuracy", _of_grouped_accuracy(numbers["accuracy"], hits, groups))
-    return _named(dict(sorted(found.items())))
+            found.setdefault("accuracy", _grouped_accuracy_interval(numbers["accuracy"], hits, groups))
+    return _flatten_intervals(dict(sorted(found.items())))
 
 
 def has_groups(data: Any) -> bool:
@@ -84,9 +84,8 @@ def has_groups(data: Any) -> bool:
 
 def _group_keys(data: Any) -> Array | None:
     """Return the key of each sample's group, for a `Share` or a loader of one. None without groups."""
-    if isinstance(data, Share):
-        share = data
-    else:
+    share = data
+    if not isinstance(data, Share):
         share = getattr(data, "dataset", None)
     if not isinstance(share, Share) or share.data is None or share.data.source.groups is None:
         return None
@@ -109,16 +108,17 @@ def interval_of_accuracy(
     share = metrics.get(name)
     is_share = isinstance(share, float) and 0 <= share <= 1
     if is_share and samples:
-        return _named({name: of_share(metrics[name], samples)})
+        return _flatten_intervals({name: of_share(metrics[name], samples)})
     return {}
 
 
-def _named(intervals: Mapping[str, Interval]) -> dict[str, float]:
+def _flatten_intervals(intervals: Mapping[str, Interval]) -> dict[str, float]:
+    """Return the ends of each metric's interval under names such as `loss.ci_low`."""
     return {name + end: float(each[at]) for name, each in intervals.items() for at, end in enumerate(ENDS)}
 
 
 def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
-    """Return the scores and the labels, with a row for each sample. None if they have no such form."""
+    """Run the model, and return its outputs and the labels with a row for each sample, if possible."""
     if not isinstance(model, Scoring):
         return None
     scores = []
@@ -142,7 +142,7 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
     return None
 
 
-def _losses(scores: Array, labels: Array) -> Iterator[Array]:
+def _candidate_losses(scores: Array, labels: Array) -> Iterator[Array]:
     """Yield the values of each usual loss for each sample."""
     if scores.shape == labels.shape:
         errors = abs(scores - labels)
@@ -160,7 +160,7 @@ def _losses(scores: Array, labels: Array) -> Iterator[Array]:
         yield from (entropies.mean(axis=1), entropies.sum(axis=1))
 
 
-def _hits(scores: Array, labels: Array) -> Iterator[Array]:
+def _candidate_hits(scores: Array, labels: Array) -> Iterator[Array]:
     """Yield for each usual meaning of an accuracy how right the prediction of each sample is, from 0 to 1."""
     true, predicted = _class_indicators(scores, labels)
     yield (true == predicted).all(axis=1).astype(float)
@@ -195,13 +195,14 @@ def _design_effect(values: Array, groups: Array) -> float:
     return max(1.0, float(means.var(ddof=1) / len(means) / (values.var(ddof=1) / len(values))))
 
 
-def _of_grouped_accuracy(accuracy: float, hits: Array, groups: Array) -> Interval:
+def _grouped_accuracy_interval(accuracy: float, hits: Array, groups: Array) -> Interval:
     """Return Wilson's interval for the effective number of samples (Korn and Graubard, 1998)."""
     wider = student(int(groups.max())) / student(len(hits) - 1)
     return of_share(accuracy, len(hits) / _design_effect(hits, groups) / wider**2)
 
 
-def _of_losses(mean: float, losses: Array) -> Interval:
+def _loss_interval(mean: float, losses: Array) -> Interval:
+    """Return the confidence interval of a mean loss, corrected for the skew of the single `losses`."""
     count = len(losses)
     deviation = losses.std(ddof=1)
     if deviation:
@@ -212,17 +213,17 @@ def _of_losses(mean: float, losses: Array) -> Interval:
     return max(low, 0.0), high
 
 
-def _of_scores(
+def _score_intervals(
     values: Mapping[str, float], scores: Array, labels: Array, groups: Array, ignored: int | None
 ) -> dict[str, Interval]:
-    """Return the intervals of the scores that a `Tally` counts."""
+    """Return confidence intervals for scores such as F1 (`values`), from the outputs and the labels."""
     folds = min(_FOLDS, int(groups.max()) + 1)
     errors = _jackknife_errors(list(values), scores, labels, groups, folds, ignored)
     found = {}
     for name, value in values.items():
         error = errors[name]
         if name in SHARES:
-            candidates = [_from_class_sizes(name, value, scores, labels, groups)]
+            candidates = [_interval_from_class_sizes(name, value, scores, labels, groups)]
             if error > 0:  # as many samples as would give a share this error
                 wider = student(folds - 1) / student(len(labels))
                 variance = max(value * (1 - value), 1 / len(labels))
@@ -256,7 +257,7 @@ def _jackknife_errors(
     }
 
 
-def _from_class_sizes(
+def _interval_from_class_sizes(
     name: str, value: float, scores: Array, labels: Array, groups: Array
 ) -> Interval | None:
     """Return the interval that the numbers of samples in the classes allow, or None if a class lacks any.

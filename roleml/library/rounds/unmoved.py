@@ -54,7 +54,7 @@ class UnmovedWeights:
                 this.shown,
                 some_of(list(map(str, unmoved))),
             )
-        elif names := self._suspicious(unmoved):
+        elif names := self._unexplained_weights(unmoved):
             self._logger.warning(
                 "after round %d, these trainable weights are unchanged: %s; check that the loss depends on "
                 "them and that the optimiser has them, or freeze them with requires_grad_(False)",
@@ -62,7 +62,7 @@ class UnmovedWeights:
                 some_of(names),
             )
 
-    def _suspicious(self, unmoved: Collection[str]) -> list[str]:
+    def _unexplained_weights(self, unmoved: Collection[str]) -> list[str]:
         """Return the unmoved weights that have no ordinary explanation, given that others have moved."""
         if any(spec.cls.stage in _LOSSY for spec in self._step.updates.specs):
             return []
@@ -81,5 +81,6 @@ def _partner_of(name: str) -> str | None:
 
 
 def _entries_of(model: Any) -> Mapping[str, Any]:
+    """Return a model's parameters by name, without copying them if possible."""
     params = views_of(model) or model.get_params()
     return named(params) or {"params": params}
