@@ -316,7 +316,11 @@ class Hierarchy(Architecture):
         participation = Participation.from_options(setup.options)
         groups = self._group_patterns(setup.clients, least, participation)
         upper = [] if secure else _compression_steps(updates)
-        counts = [each for each in (participation.enough, participation.at_least) if isinstance(each, int)]
+        counts = [
+            each
+            for each in (participation.per_round, participation.enough, participation.at_least)
+            if isinstance(each, int)
+        ]
         least = max([least, *counts])  # on real devices, the hub checks the size of each group
         shared = participation.options() or None
 

@@ -171,7 +171,10 @@ class RoundRunner:
             if self.participation.per_round is not None:
                 groups = [(params, sorted(cohort.intersection(clients))) for params, clients in groups]
         size = sum(len(clients) for _, clients in groups)
-        sums = self._begin_sums(this, groups, size, *self._quorum_among(size))
+        enough, at_least = self._quorum_among(size)
+        # with fewer answers, it could be that no group has enough for its merger or secure sum
+        enough = max(enough, len(groups) * (self._fewest_updates() - 1) + 1)
+        sums = self._begin_sums(this, groups, size, enough, at_least)
         quorum = self.new_quorum(sums)
         return self._fill_sums(
             this, sums, quorum, lambda: select_from_groups(sums, quorum, self._draws), options
