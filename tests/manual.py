@@ -43,6 +43,7 @@ SHORTER = {
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
     r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
     r"(sweep \S*stragglers\.yaml --set architecture=)\S*,(\w+ .*)": r"\1\2 --seeds 1 --set rounds=2",
+    r"(sweep \S*offline\.yaml) .*": r"\1 --set architecture=async --set clients=10 --set rounds=2",
     r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
     r"(simulate study\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",

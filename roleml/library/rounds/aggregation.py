@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -17,15 +17,13 @@ from roleml.library.rounds.merger_rules import conflict_with_steps
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import Group as Group  # noqa: PLC0414  # released here
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
-
-Group = tuple[Any, Collection[RoleInstanceID]]
-"""The parameters of a model, and the clients that train it."""
 
 
 class Aggregation(ServerStep):

@@ -7,12 +7,15 @@ import math
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
+from roleml.core.role.base import Role
 from roleml.core.role.types import Message
+from roleml.library.algorithms import Algorithm
 from roleml.library.compat import declared
+from roleml.library.mergers.server import ServerOptimizer
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.deadline import RoundDeadline
@@ -23,12 +26,14 @@ from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.quorum import AnswerCount, Quorum
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.selection import Selector, draw_up_to, select_from_groups, select_from_pool
 from roleml.library.rounds.server_step import applied_options
+from roleml.library.updates.step import Cohort
 from roleml.shared.deadline import Deadline
 
-if TYPE_CHECKING:
-    from roleml.library.rounds.aggregation import Aggregation, Group
+Group = tuple[Any, Collection[RoleInstanceID]]
+"""The parameters of a model, and the clients that train it."""
 
 #: the clients' task
 TRAIN = "train2"
@@ -37,6 +42,23 @@ LONG_WAIT_S = 600.0
 #: A client that takes so many times as long as the fastest one counts as absent for that warning.
 _ABSENT_FACTOR = 20
 _WAITING_OPTIONS = ("enough", "at_least", "deadline_s")
+
+
+class SumFactory(Protocol):
+    """The part of an `Aggregation` that a round needs. That class describes each member."""
+
+    role: Role
+    pool: ClientPool
+    algorithm: Algorithm
+    optimizer: ServerOptimizer | None
+    sums: SecureSums | None
+
+    @property
+    def replayable(self) -> bool: ...
+    @property
+    def secure_threshold(self) -> int: ...
+    def fewest_updates(self, *, robustly: bool = True) -> int: ...
+    def begin(self, model: Any, number: int = 0, cohort: Cohort | None = None) -> PartialSum: ...
 
 
 class RoundRunner:
@@ -49,7 +71,7 @@ class RoundRunner:
     MOST_SELECTIONS = 2
     """How often `train_or_skip` selects clients under a deadline: the cohort, and then its replacements."""
 
-    def __init__(self, aggregation: Aggregation, participation: Participation | None = None) -> None:
+    def __init__(self, aggregation: SumFactory, participation: Participation | None = None) -> None:
         self.participation = participation or Participation()
         self.waits = False
         """True if the current round waits for clients that are offline."""
@@ -333,7 +355,7 @@ class RoundRunner:
             this.late.update(calls.missing)
 
     def delegate(
-        self, this: Round, aggregation: Aggregation, params: Any, deadlines: float, **request: Any
+        self, this: Round, aggregation: SumFactory, params: Any, deadlines: float, **request: Any
     ) -> PartialSum:
         """Let aggregators train a model with their own clients. Return the sum of the aggregators' models.
 

@@ -88,7 +88,7 @@ def test_noise_needs_a_mean() -> None:
     assert found(ArrayDictAverager, updates=noisy) == []
     assert found(CoordinateMedian, updates=noisy) == [
         "error aggregator: noise protects clients in a mean, and the merger is CoordinateMedian; "
-        "use 'average'"
+        "use the merger 'average' or 'weighted-average', or remove the option 'merger'"
     ]
 
 

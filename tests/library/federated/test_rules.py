@@ -101,7 +101,7 @@ def test_the_record_of_a_round_leaves_out_what_is_empty() -> None:
     this = Round(3, None, None, None, 1, asked={B, A}, lost={B}, nbytes=9, update_nbytes=4, result={"a": 1})
     assert this.to_metrics() == {
         "a": 1, "participants": ["a/trainer", "b/trainer"], "lost": ["b/trainer"], "seconds": 0, "bytes": 9,
-        "update_bytes": 4,
+        "update_bytes": 4, "contributions": {},
     }  # fmt: skip
     this = replace(this, failed={A: "why"}, evaluation={"b": 2}, result=None)
     assert (this.to_metrics()["failed"], this.measured) == ({"a/trainer": "why"}, {"b": 2})
