@@ -79,8 +79,8 @@ HEAVY = {
 TIME_OF_DAY = {
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
-    "roleml/hub/process.py",
-    "roleml/hub/role.py",
+    "roleml/hub/execution/process.py",
+    "roleml/hub/at_hub/role.py",
     "roleml/monitoring/problems.py",
     "roleml/core/actor/reports.py",
     "roleml/core/actor/subscriptions.py",

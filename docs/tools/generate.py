@@ -33,7 +33,7 @@ from roleml.experiments.device_profiles import DEVICE
 from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
 from roleml.experiments.short_form.trees_and_statistics import TREES
-from roleml.hub.settings import DEVICE_FILE, HUB_FILE
+from roleml.hub.site_rules.settings import DEVICE_FILE, HUB_FILE
 from roleml.legacy import current_path
 from roleml.library.architectures import ARCHITECTURES, FEATURES
 from roleml.library.conductor.fleet import FLEET

@@ -84,7 +84,7 @@ def _at_hub(arguments: argparse.Namespace) -> int:
 
 @telling("roleml runs")
 def _of_record(arguments: argparse.Namespace) -> int:
-    from roleml.hub.record import Record
+    from roleml.hub.common.record import Record
 
     if arguments.approve is not None:
         return owner.approve(arguments.folder, arguments.approve, as_json=arguments.json)

@@ -1,7 +1,7 @@
-"""Standing devices, and the hub that queues runs for them.
+"""Standing devices at sites, and the hub that queues runs for them.
 
-A `client` sends a `submission` to the hub's `role`, whose `schedule` chooses the devices. Each `device` asks
-the hub for its orders, judges them by its `policy`, and starts a `process` for each of its `parts` of runs.
-The hub's machine is a device too: it runs the servers. `network` keeps the runs apart. The hub and each
-device keep a `record`; through the `site_record`, the owner of a device approves and stops runs.
+A user (`at_user`) sends a submission to the hub (`at_hub`), which chooses the devices. Each device
+(`at_site`) asks the hub for its orders, checks them against its owner's rules (`site_rules`), and starts a
+process for each run (`execution`). The hub's machine is a device too: it runs the servers. `common` has the
+messages between these machines, and `ui` has their web pages.
 """

@@ -17,8 +17,8 @@ import pytest
 import roleml.essentials as rml
 from roleml.cli import observer
 from roleml.cli.main import main
-from roleml.hub.messages import DeviceView, Overview, RunView
-from roleml.hub.texts import status_lines
+from roleml.hub.common.messages import DeviceView, Overview, RunView
+from roleml.hub.common.status_text import status_lines
 from roleml.library.recorder.recording import Recording
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.survey import Backlog, Sight

@@ -109,7 +109,7 @@ class Containers(World):
 
     def is_running(self, name: str, pid: int) -> bool:
         command = docker("exec", self._container(name), "cat", f"/proc/{pid}/cmdline", check=False)
-        return "roleml.hub.process" in command
+        return "roleml.hub.execution.process" in command
 
     def log(self, name: str) -> str:
         return docker("logs", self._container(name), check=False)

@@ -22,7 +22,7 @@ from roleml.experiments.checks import files, trial
 from roleml.experiments.checks import runs as run_checks
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form import expansion
-from roleml.hub import short_form
+from roleml.hub.at_user import short_form
 
 pytestmark = pytest.mark.extra  # scikit-learn, and the plots of a sweep
 

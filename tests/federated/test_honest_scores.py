@@ -17,7 +17,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.expansion import complete
 from roleml.experiments.validation import require_valid
 from roleml.federated.training import experiment_of
-from roleml.hub.copies import result_lines
+from roleml.hub.at_user.downloads import result_lines
 from tests.library.data.test_leaks import DAYS, ROWS, VISITS
 
 PATIENTS = VISITS.rename(columns={"key": "patient"}).reset_index(drop=True)

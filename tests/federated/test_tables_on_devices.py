@@ -11,10 +11,10 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
-from roleml.hub.messages import Assignment
-from roleml.hub.packing import read_submission
-from roleml.hub.policy import refusal
-from roleml.hub.settings import DeviceSettings
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import Assignment
+from roleml.hub.site_rules.policy import refusal_reason
+from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.trees.forest import Forest
 from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.recorded_run import read_run
@@ -38,7 +38,9 @@ def test_an_unsigned_run_needs_no_data_at_the_submitter(
     submission = read_submission(file, settings={setting: 9})
     assert submission.study.config["roles"]["server"]["coordinator"]["options"][group][setting] == 9
     for machine in (DeviceSettings(), DeviceSettings(name="north", data={"patients": "/srv/patients.csv"})):
-        assert refusal(machine, Assignment(1, "alice", "a", hosts={"north": "north"}), submission) == ""
+        assert (
+            refusal_reason(machine, Assignment(1, "alice", "a", hosts={"north": "north"}), submission) == ""
+        )
 
 
 @pytest.mark.broker

@@ -16,13 +16,13 @@ import yaml
 
 from roleml.core.role.types import Message
 from roleml.hosting.foreground import describe
-from roleml.hub import network, process, server
-from roleml.hub.enforcement import check_rules
-from roleml.hub.messages import HUB, Assignment
-from roleml.hub.packing import read_submission
-from roleml.hub.policy import refusal
-from roleml.hub.settings import DeviceSettings, read_settings
-from roleml.hub.supervisor import BROKER, SUBMISSION, Job
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.execution import network, process, server
+from roleml.hub.execution.supervisor import BROKER, SUBMISSION, Job
+from roleml.hub.site_rules.enforcement import check_rules
+from roleml.hub.site_rules.policy import refusal_reason
+from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library import floors
 from roleml.library.data import data
 from roleml.library.data.cache import Cache
@@ -144,7 +144,9 @@ class Sites:
         run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
         seen = self._seen = Seen(folder=self.folder / "results" / run.token)
         machines = {name: self.settings(name, rules) for name in hosts.values()}
-        seen.reasons += filter(None, (refusal(each, run, submission) for each in machines.values() if judges))
+        seen.reasons += filter(
+            None, (refusal_reason(each, run, submission) for each in machines.values() if judges)
+        )
         if seen.reasons:
             return seen
         self._patch.setattr(process, "check_rules", check_rules if judges else lambda *_: None)

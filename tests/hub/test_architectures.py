@@ -13,12 +13,12 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
-from roleml.hub.budget import Ledger
-from roleml.hub.messages import HUB, Assignment
-from roleml.hub.packing import read_submission
-from roleml.hub.policy import refusal
-from roleml.hub.rules import SAFE_RULES
-from roleml.hub.settings import DeviceSettings
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.site_rules.budget import Ledger
+from roleml.hub.site_rules.policy import refusal_reason
+from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.architectures import hierarchy
 from roleml.library.updates.sender import Sender
 from roleml.runs.run import Run
@@ -194,7 +194,7 @@ def test_devices_that_do_not_fit_the_architecture_are_refused(
     write_tables(tmp_path)
     submission = read_submission(write(tmp_path / "study.yaml", study(**options)))
     settings = replace(DeviceSettings(), name=machine, labels=["east", "west"], data={"patients": "here.csv"})
-    assert reason in refusal(
+    assert reason in refusal_reason(
         settings, Assignment(1, "bob", "t", {each: each for each in devices}), submission
     )
 

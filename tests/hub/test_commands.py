@@ -20,12 +20,12 @@ import yaml
 
 from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
-from roleml.hub.client import HubClient
-from roleml.hub.messages import DeviceView, Overview, RunView
-from roleml.hub.site import Site
-from roleml.hub.submission import Submission
-from roleml.hub.texts import device_table, run_table
-from roleml.hub.use import readings_in
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.common.messages import DeviceView, Overview, RunView
+from roleml.hub.common.status_text import device_table, run_table
+from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.proposal import readings_in
+from roleml.hub.ui.servers import HubPageServer
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.messaging.exceptions import MsgConnectionError
@@ -81,8 +81,8 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scripted:
     hub = Scripted(tmp_path / "at the hub")
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("ROLEML_SIGN", raising=False)
-    monkeypatch.setattr("roleml.hub.client.POLL_S", 0)
-    monkeypatch.setattr("roleml.hub.client.connect", lambda *_: contextlib.nullcontext(hub))
+    monkeypatch.setattr("roleml.hub.at_user.client.POLL_S", 0)
+    monkeypatch.setattr("roleml.hub.at_user.client.connect", lambda *_: contextlib.nullcontext(hub))
     config = {
         "profiles": [{"name": "c", "count": 2}],
         "roles": {"c.*": {"selector": "random-selector"}},
@@ -229,7 +229,7 @@ def test_hub_and_join_pass_on_their_options(monkeypatch: pytest.MonkeyPatch) -> 
     given: dict[str, Any] = {}
     for name, code in (("run_hub", 5), ("run_device", 6)):
         monkeypatch.setattr(
-            f"roleml.hub.standing.{name}", lambda code=code, **all_: given.update(all_) or code
+            f"roleml.hub.at_hub.program.{name}", lambda code=code, **all_: given.update(all_) or code
         )
     assert main("hub f --broker b --folder o --data d --allow x --allow y --ready-file r".split()) == 5
     paths = {"file": Path("f"), "ready_file": Path("r")}
@@ -243,15 +243,15 @@ def test_hub_and_join_pass_on_their_options(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.fixture
-def site(hub: Scripted) -> Iterator[Site]:
-    with Site(hub) as site:
+def site(hub: Scripted) -> Iterator[HubPageServer]:
+    with HubPageServer(hub) as site:
         threading.Thread(target=site.serve_forever, args=(0.01,), daemon=True).start()
         yield site
         site.shutdown()
     assert site.socket.fileno() == -1
 
 
-def ask(site: Site, path: str, method: str = "GET") -> tuple[int, Any, bytes]:
+def ask(site: HubPageServer, path: str, method: str = "GET") -> tuple[int, Any, bytes]:
     address = urlsplit(site.url)
     with contextlib.closing(http.client.HTTPConnection(address.netloc, timeout=DEADLINE_S)) as connection:
         connection.request(method, path if path.startswith("/") else address.path + path)
@@ -277,7 +277,7 @@ def ask(site: Site, path: str, method: str = "GET") -> tuple[int, Any, bytes]:
     ids=range(11),
 )
 def test_a_page_refreshes_while_it_can_change_and_stops_nothing(
-    site: Site, hub: Scripted, state: Any, path: str, status: int, text: str, live: bool
+    site: HubPageServer, hub: Scripted, state: Any, path: str, status: int, text: str, live: bool
 ) -> None:
     hub.states = [state]
     found, headers, page = ask(site, path)
@@ -285,13 +285,13 @@ def test_a_page_refreshes_while_it_can_change_and_stops_nothing(
     assert headers["Content-Security-Policy"].endswith("; frame-ancestors 'none'")
 
 
-def test_the_button_stops_a_run_only_with_the_secret(site: Site, hub: Scripted) -> None:
+def test_the_button_stops_a_run_only_with_the_secret(site: HubPageServer, hub: Scripted) -> None:
     assert (ask(site, "/guessed/runs/7/stop", "POST")[0], hub.orders) == (404, [])
     status, headers, _ = ask(site, "runs/7/stop", "POST")
     assert (status, headers["Location"], hub.orders) == (303, "./", [7])
 
 
-def test_a_run_with_files_has_its_report_and_an_archive(site: Site, hub: Scripted) -> None:
+def test_a_run_with_files_has_its_report_and_an_archive(site: HubPageServer, hub: Scripted) -> None:
     hub.record()
     hub.states = [FINISHED]
     assert b"0.75" in ask(site, "runs/7/")[2].partition(b"All runs")[2]

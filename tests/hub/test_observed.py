@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from roleml.hub.activity import observed
-from roleml.hub.messages import Activity
+from roleml.hub.common.messages import Activity
+from roleml.hub.execution.activity import next_activity
 
 
 def report(running: dict[str, float], **waits: str) -> dict[str, Any]:
@@ -19,7 +19,7 @@ def report(running: dict[str, float], **waits: str) -> dict[str, Any]:
 
 def test_only_calls_to_other_processes_are_waited_for() -> None:
     before = Activity(handler="trainer.train", for_s=9, idle_s=9)
-    assert observed(before, [report({}, a="task", b="service", c="control")], 1, 0) == Activity(
+    assert next_activity(before, [report({}, a="task", b="service", c="control")], 1, 0) == Activity(
         waits_for=["b"]
     )
 
@@ -31,5 +31,5 @@ def test_only_calls_to_other_processes_are_waited_for() -> None:
 def test_the_oldest_handler_is_idle_while_it_neither_computes_nor_waits_for_others(
     idle_s: float, used_s: float, waits: dict[str, str], expected_s: float
 ) -> None:
-    found = observed(Activity(idle_s=idle_s), [report({"test": 1, "train": 9}, **waits)], 2, used_s)
+    found = next_activity(Activity(idle_s=idle_s), [report({"test": 1, "train": 9}, **waits)], 2, used_s)
     assert (found.handler, found.for_s, found.idle_s) == ("trainer.train", 9, expected_s)

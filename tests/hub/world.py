@@ -18,11 +18,11 @@ import numpy as np
 import yaml
 
 from roleml import simulation
-from roleml.hub.client import HubClient, connect
-from roleml.hub.copies import fetch
-from roleml.hub.messages import OPEN, RunView
-from roleml.hub.packing import read_submission
-from roleml.hub.signatures import public_key
+from roleml.hub.at_user.client import HubClient, connect
+from roleml.hub.at_user.downloads import fetch
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import OPEN, RunView
+from roleml.hub.common.signatures import public_key
 from roleml.shared.children import is_running
 from tests.broker.broker import Broker
 from tests.broker.provisioned import PASSWORD, provisioned

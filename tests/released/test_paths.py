@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import roleml
-from roleml.hub.policy import Allowed
+from roleml.hub.site_rules.policy import Allowed
 from roleml.legacy import RENAMED, current_path
 from roleml.library.algorithms import FedProx
 from roleml.library.mergers.robust import CoordinateMedian

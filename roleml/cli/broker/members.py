@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.options import is_short
-from roleml.hub.formats import checked_content
-from roleml.hub.messages import HUB
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.messages import HUB
 from roleml.library.conductor.helpers import one_by_one
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks

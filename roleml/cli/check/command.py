@@ -73,8 +73,14 @@ def _of_machine(path: str) -> Findings | None:
     from roleml.core.builders.keys import ACTOR
     from roleml.experiments.checks.findings import Findings
     from roleml.experiments.short_form.options import TRAINING, is_short
-    from roleml.hub.formats import checked_content
-    from roleml.hub.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
+    from roleml.hub.common.formats import checked_content
+    from roleml.hub.site_rules.settings import (
+        DEVICE_FILE,
+        HUB_FILE,
+        DeviceSettings,
+        HubSettings,
+        read_settings,
+    )
     from roleml.library.conductor.types import RUN, TEMPLATE
     from roleml.shared.yaml_files import load_yaml_with_marks
 

@@ -72,8 +72,13 @@ def register(hub: Parser) -> None:
 @telling("roleml hub init")
 def run(arguments: argparse.Namespace) -> int:
     """Check everything, then change the broker, and write the files once the hub's login works."""
-    from roleml.hub.invitations import invite_device, invite_user, require_known_invitations, write_hub_file
-    from roleml.hub.messages import HUB
+    from roleml.hub.at_hub.invitations import (
+        invite_device,
+        invite_user,
+        require_known_invitations,
+        write_hub_file,
+    )
+    from roleml.hub.common.messages import HUB
     from roleml.messaging.rabbitmq.admin.sync_connection import connect
 
     folder, file = arguments.folder, arguments.folder / "hub.yaml"
@@ -111,8 +116,8 @@ def _names(text: str) -> list[str]:
 
 def _members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
     """Return the lists of the hub's file, with the new names."""
-    from roleml.hub.settings import HubSettings, read_settings
-    from roleml.hub.submission import RESERVED
+    from roleml.hub.common.submission import RESERVED
+    from roleml.hub.site_rules.settings import HubSettings, read_settings
 
     before = read_settings(HubSettings, file if file.exists() else None)
     found = {
@@ -133,8 +138,8 @@ def _members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
 
 def _device_keys(file: Path | None) -> dict[str, Any]:
     """Return the keys of --device-file. Its paths are those of the devices, and need not exist here."""
-    from roleml.hub.invitations import OF_LOGIN
-    from roleml.hub.settings import read_device_keys
+    from roleml.hub.at_hub.invitations import OF_LOGIN
+    from roleml.hub.site_rules.settings import read_device_keys
 
     keys = {} if file is None else read_device_keys(file)
     for key in (key for key in OF_LOGIN if key in keys):
@@ -181,7 +186,7 @@ def _authority(broker: BrokerURL) -> dict[str, str]:
 
 def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], folder: Path) -> dict[str, str]:
     """Create the broker users, and return the password of each name."""
-    from roleml.hub.messages import HUB
+    from roleml.hub.common.messages import HUB
     from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
     from roleml.messaging.rabbitmq.admin.permissions import Provision, new_password
 

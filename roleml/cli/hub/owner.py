@@ -15,8 +15,8 @@ from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
-    from roleml.hub.record import Line
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.common.record import Line
+    from roleml.hub.site_rules.site_record import SiteRecord
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
@@ -45,8 +45,8 @@ def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
 
 def _folder_of(file: Path) -> Path:
     """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
-    from roleml.hub.formats import checked_content
-    from roleml.hub.login import with_host
+    from roleml.hub.common.formats import checked_content
+    from roleml.hub.common.login import with_host
     from roleml.shared.yaml_files import YAMLError, load_yaml
 
     try:
@@ -74,8 +74,8 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
 
 def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     """Return the record of `--device`. Without any broker, a device in this folder needs no option."""
-    from roleml.hub.login import INVITATION
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.common.login import INVITATION
+    from roleml.hub.site_rules.site_record import SiteRecord
 
     names_hub = arguments.broker is not None or arguments.name is not None
     if arguments.device is not None and names_hub:
@@ -87,8 +87,8 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
 
 
 def list_site_runs(folder: Path, *, as_json: bool) -> int:
-    from roleml.hub.record_views import site_table
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.site_rules.site_record import SiteRecord
+    from roleml.hub.ui.owner_pages import site_table
 
     record = SiteRecord(only_record(folder).parent)
     runs = record.runs()
@@ -103,15 +103,15 @@ def list_site_runs(folder: Path, *, as_json: bool) -> int:
 
 
 def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
-    from roleml.hub.record_views import line_table
+    from roleml.hub.ui.owner_pages import line_table
 
     print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
     return _warn(faults)
 
 
 def approve(folder: Path, id: str, *, as_json: bool) -> int:
-    from roleml.hub.record_views import site_table
-    from roleml.hub.site_record import SiteRecord
+    from roleml.hub.site_rules.site_record import SiteRecord
+    from roleml.hub.ui.owner_pages import site_table
 
     record = SiteRecord(only_record(folder).parent)
     run = record.approve(id)

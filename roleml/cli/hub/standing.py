@@ -68,7 +68,7 @@ def register(commands: Any) -> None:
 
 @telling("roleml hub")
 def run_hub(arguments: argparse.Namespace) -> int:
-    from roleml.hub import standing
+    from roleml.hub.at_hub import program as standing
 
     if find_spec("numpy") is None:
         raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
@@ -78,7 +78,7 @@ def run_hub(arguments: argparse.Namespace) -> int:
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
-    from roleml.hub import standing
+    from roleml.hub.at_hub import program as standing
 
     options = _options(arguments, "name", "labels", "script", "accept_keys")
     return _print_unit("join", options) if arguments.systemd else standing.run_device(**options)
@@ -87,8 +87,8 @@ def run_join(arguments: argparse.Namespace) -> int:
 def _print_unit(command: str, options: dict[str, Any]) -> int:
     """Check the settings, and print the unit. Everybody can read a unit, so it gets no password."""
     from roleml.cli.hub.systemd import unit, withheld_variables
-    from roleml.hub.login import login
-    from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
+    from roleml.hub.common.login import login
+    from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 
     file, given = options.pop("file"), {key: each for key, each in options.items() if key != "ready_file"}
     settings = read_settings(HubSettings if command == "hub" else DeviceSettings, file, **given)

@@ -11,13 +11,13 @@ from typing import Any
 from roleml.cli.hub.user import say
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
-from roleml.hub.client import HubClient
-from roleml.hub.copies import Copy
-from roleml.hub.messages import DeviceView, RunView
-from roleml.hub.packing import Draft
-from roleml.hub.schema import has_noise, least_in_sum, schema_of, study_of
-from roleml.hub.submission import Submission
-from roleml.hub.use import readings_in
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.downloads import RunCopy
+from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.schema_study import has_noise, schema_from_study, secure_sum_threshold, study_options
+from roleml.hub.common.messages import DeviceView, RunView
+from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.statistics.result import Statistics
@@ -58,7 +58,7 @@ def _why_no_study(client: HubClient, draft: Draft) -> str:
         online = sum(each.state in ("free", "busy") for each in _devices(client, draft))
     except MsgConnectionError:
         return "the hub is offline"
-    needed = max(draft.fleet.at_least or 1, least_in_sum(draft.options))
+    needed = max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options))
     return "" if online >= needed else f"too few devices are online{advice}"
 
 
@@ -90,11 +90,11 @@ def studied_schema(
     if view is None or view.state != "finished":
         return None
     with tempfile.TemporaryDirectory() as folder:
-        Copy(client, number, Path(folder), [".json"]).update(view)
+        RunCopy(client, number, Path(folder), [".json"]).update(view)
         result = Statistics.read(Path(folder))
     if result is None:
         raise CommandError(f"run {number} is not a study; for a new one, write --study without a number")
-    schema = schema_of(result.study, options)
+    schema = schema_from_study(result.study, options)
     say(
         f"the study of {', '.join(result.study['clients'])} gives the inputs "
         f"{', '.join(each['name'] for each in schema['inputs'])}; to use it again, add --study {number}"
@@ -113,7 +113,7 @@ def _devices(client: HubClient, draft: Draft) -> list[DeviceView]:
 
 def _submit(client: HubClient, draft: Draft) -> int:
     least = max((each.min_count for each in _devices(client, draft)), default=1)
-    number = client.submit(draft.as_study(study_of(draft.options, least)).submission())
+    number = client.submit(draft.as_study(study_options(draft.options, least)).submission())
     if number is None:
         raise MsgConnectionError("the hub is offline, so the study cannot begin; submit the run again later")
     say(f"run {number} is a study of the devices' columns, categories and scales; the training follows it")

@@ -18,10 +18,10 @@ from roleml.hosting.foreground import telling
 from roleml.messaging.exceptions import MsgConnectionError
 
 if TYPE_CHECKING:
-    from roleml.hub.client import HubClient
-    from roleml.hub.messages import RunView
-    from roleml.hub.packing import Draft
-    from roleml.hub.submission import Submission
+    from roleml.hub.at_user.client import HubClient
+    from roleml.hub.at_user.packing import Draft
+    from roleml.hub.common.messages import RunView
+    from roleml.hub.common.submission import Submission
 
 
 #: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
@@ -40,6 +40,12 @@ def register(commands: Any) -> None:
         type=Path,
         default=os.environ.get("ROLEML_SIGN"),
         help="send your modules too, signed with this file of `roleml key` (default: ROLEML_SIGN)",
+    )
+    add(
+        "--purpose",
+        metavar="TEXT",
+        default="",
+        help="what the run is for; owners read it before they approve",
     )
     add("--set", metavar="NAME=VALUE", type=setting, action="append", default=[], help="change a setting")
     add("--devices", metavar="PATTERN", help="a regular expression for the names of the devices")
@@ -68,17 +74,17 @@ def run_submit(arguments: argparse.Namespace) -> int:
     more from this machine. The options for devices replace the keys of the file's section 'fleet'.
     If a study of the devices has to find the columns first, the command waits for that study.
     """
-    from roleml.hub.packing import Draft
-    from roleml.hub.texts import reasons
+    from roleml.hub.at_user.packing import Draft
+    from roleml.hub.common.status_text import state_and_refusals
 
     fleet = {key: getattr(arguments, key) for key in ("devices", "labels", "at_least", "share")}
     settings = {name: values[0] if len(values) == 1 else values for name, values in arguments.set}
-    draft = Draft.read(arguments.file, arguments.sign, settings, fleet)
+    draft = Draft.read(arguments.file, arguments.sign, settings, fleet, arguments.purpose)
     submission = _without_study(draft) if arguments.study is None else None
     with connected(arguments) as client:
         if submission is None or submission.study.short:
             from roleml.cli.hub.study import completed, studied_schema  # needs NumPy
-            from roleml.hub.schema import OWN_SCHEMA
+            from roleml.hub.at_user.schema_study import OWN_SCHEMA
 
             follow = partial(_follow, client)
             if submission is not None:
@@ -100,7 +106,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
             if arguments.watch:
                 return _watch(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
-    state, *refusals = reasons(view)
+    state, *refusals = state_and_refusals(view)
     say(f"run {number} {state}", *refusals)
     return 1 if view.state in ("refused", "failed") else 0
 
@@ -108,7 +114,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
 def _without_study(draft: Draft) -> Submission | None:
     """Return the submission, or None if only a study of the devices can give its schema."""
     from roleml.core.builders.errors import ConfigError
-    from roleml.hub.submission import NoSampleError
+    from roleml.hub.common.submission import NoSampleError
 
     try:
         return draft.submission()
@@ -129,7 +135,7 @@ def run_key(arguments: argparse.Namespace) -> int:
     """Make a private key for `roleml submit --sign`, unless it exists. Print the line with which a device
     or the hub trusts it, and then runs any code of yours.
     """
-    from roleml.hub.signatures import public_key
+    from roleml.hub.common.signatures import public_key
 
     print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
     say(f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others")
@@ -138,14 +144,14 @@ def run_key(arguments: argparse.Namespace) -> int:
 
 def _follow(client: HubClient, number: int) -> RunView | None:
     """Print the news of a run until it has ended, and return its last state."""
-    from roleml.hub.copies import Warnings
-    from roleml.hub.messages import OPEN
-    from roleml.hub.texts import facts, remarks
+    from roleml.hub.at_user.downloads import RunWarnings
+    from roleml.hub.common.messages import OPEN
+    from roleml.hub.common.status_text import explain_state, progress_cells
 
     shown: object = ()
     view, position, logs_at_s = None, "", 0.0
     with tempfile.TemporaryDirectory() as folder:
-        warnings = Warnings(client, number, Path(folder))
+        warnings = RunWarnings(client, number, Path(folder))
         for view in client.follow(number):
             # the warnings of a failed run would repeat its error
             if view and view.state != "failed" and (view.state not in OPEN or monotonic() > logs_at_s):
@@ -158,8 +164,12 @@ def _follow(client: HubClient, number: int) -> RunView | None:
                 say("the hub is offline; the run continues when it is back")
             elif view is not None and (status, view.position) != (shown, position):
                 unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-                lines = remarks(view, warnings=view.state == "failed") if unusual and status != shown else []
-                head = "  ".join(filter(None, [view.state, *facts(view)]))
+                lines = (
+                    explain_state(view, warnings=view.state == "failed")
+                    if unusual and status != shown
+                    else []
+                )
+                head = "  ".join(filter(None, [view.state, *progress_cells(view)]))
                 if lines and view.reason and head == view.state:  # the first remark begins with the state
                     head = lines.pop(0)
                 say(head, *lines)
@@ -169,11 +179,11 @@ def _follow(client: HubClient, number: int) -> RunView | None:
 
 
 def _watch(client: HubClient, number: int) -> int:
-    from roleml.hub.copies import REPORTED, Copy, result_lines
+    from roleml.hub.at_user.downloads import REPORTED, RunCopy, result_lines
 
     while (view := _follow(client, number)) is not None and view.state == "finished":
         with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):  # then follow it again
-            if Copy(client, number, Path(folder), REPORTED).update(view):
+            if RunCopy(client, number, Path(folder), REPORTED).update(view):
                 say(*result_lines(Path(folder)))
             break
     if view is not None and view.hosts:

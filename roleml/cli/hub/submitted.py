@@ -40,7 +40,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
     """Stop a queued or running run. Connected devices end it at once, others when they return.
     With --device, the owner of a device ends its part in a run, or declines a run that waits for approval.
     """
-    from roleml.hub.texts import reasons
+    from roleml.hub.common.status_text import state_and_refusals
 
     number = arguments.number
     if (record := chosen_device(arguments)) is not None:
@@ -52,7 +52,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
             print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
             return 0
         view = client.wait(number, lambda view: "stopping" not in view.waiting.values(), CONFIRM_S)
-    print(printable(f"run {number} {reasons(view)[0]}"))
+    print(printable(f"run {number} {state_and_refusals(view)[0]}"))
     if view.waiting:
         print(f"it ends on {', '.join(view.waiting)} when they are back")
     return 0
@@ -62,7 +62,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     """Download the settings, metrics, logs and model of a run, write its report, and print its result and its
     folder.
     """
-    from roleml.hub.copies import fetch, result_lines
+    from roleml.hub.at_user.downloads import fetch, result_lines
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
@@ -83,7 +83,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
 
 def run_devices(arguments: argparse.Namespace) -> int:
     """List the devices of a hub, with their labels, their versions, and what they do."""
-    from roleml.hub.texts import device_table
+    from roleml.hub.common.status_text import device_table
 
     with connected(arguments) as client:
         devices = client.overview().devices
@@ -97,7 +97,7 @@ def run_devices(arguments: argparse.Namespace) -> int:
 
 def list_runs(arguments: argparse.Namespace) -> int:
     """List the runs or the record of a hub, or delete a run."""
-    from roleml.hub.texts import run_table
+    from roleml.hub.common.status_text import run_table
 
     with connected(arguments) as client:
         if arguments.delete is not None:
@@ -116,14 +116,14 @@ def run_ui(arguments: argparse.Namespace) -> int:
     Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
     record of a device, where its owner approves and stops runs.
     """
-    from roleml.hub.site import OwnerSite, Site
+    from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 
     with ExitStack() as stack:
         record, address = chosen_device(arguments), (arguments.host, arguments.port)
         site = (
-            OwnerSite(record, *address)
+            OwnerPageServer(record, *address)
             if record
-            else Site(stack.enter_context(connected(arguments)), *address)
+            else HubPageServer(stack.enter_context(connected(arguments)), *address)
         )
         stack.enter_context(site)
         try:

@@ -14,7 +14,7 @@ from roleml.hosting.foreground import Command, telling
 from roleml.shared.printable import printable
 
 if TYPE_CHECKING:
-    from roleml.hub.client import HubClient
+    from roleml.hub.at_user.client import HubClient
 
 
 EXIT_CODES = """\
@@ -51,7 +51,7 @@ def add_login(parser: argparse.ArgumentParser) -> None:
 @contextmanager
 def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
     from roleml.cli.observer import stop_signals
-    from roleml.hub.client import connect
+    from roleml.hub.at_user.client import connect
 
     with stop_signals(), connect(arguments.broker, arguments.name) as client:
         yield client

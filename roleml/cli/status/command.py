@@ -18,7 +18,7 @@ from roleml.shared.interruptions import Interruption
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
-    from roleml.hub.messages import Overview
+    from roleml.hub.common.messages import Overview
     from roleml.monitoring.survey import Survey
 
 __all__ = ["expected_actors", "register", "run_status", "run_top", "surveying", "surveyor_of"]
@@ -71,8 +71,8 @@ def register(commands: Any) -> None:
 def run_status(arguments: argparse.Namespace) -> int:
     """Survey the actors once, print the result, and return the exit code."""
     from roleml.cli.status.table import lines
-    from roleml.hub.messages import HUB
-    from roleml.hub.texts import status_lines
+    from roleml.hub.common.messages import HUB
+    from roleml.hub.common.status_text import status_lines
     from roleml.messaging.exceptions import MsgConnectionError
     from roleml.monitoring.problems import problems
 

@@ -1,0 +1,1 @@
+"""The program of the hub, `roleml hub`, and its queue of runs."""

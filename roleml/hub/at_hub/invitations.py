@@ -1,0 +1,121 @@
+"""The files that `roleml hub init` writes: that of the hub, and an invitation for each device and user.
+
+A device's invitation is a file of `DeviceSettings`. A user's has only the keys for the login.
+"""
+
+from __future__ import annotations
+
+import os
+import textwrap
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from roleml.core.builders.value_types import without_empty
+from roleml.hub.common.formats import checked_content
+from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.hub.site_rules.settings import DEVICE_FILE
+from roleml.shared.replacing import replacing
+from roleml.shared.text_files import read_text
+from roleml.shared.yaml_files import YAMLError, load_yaml
+
+SUFFIX = ".invitation"
+#: the keys that differ from one invitation to the next, or that come from the broker
+OF_LOGIN = ("name", "folder", "broker", "password", "authority")
+
+_SECRET = "It has a password: send it in a safe way, and let nobody else read it."
+_OF_DEVICE = f"""\
+# The invitation of the device {{name}}. {_SECRET}
+#
+#   roleml join {{name}}{SUFFIX} --data PATH
+#
+# This file has the rules of your site. You may change them at any time, without a restart.
+"""
+_OF_USER = f"""\
+# The invitation of the user {{name}}. {_SECRET}
+#
+#   roleml submit FILE --broker {{name}}{SUFFIX}
+"""
+_OF_HUB = "# The file of 'roleml hub'. It has a password. To add names, repeat 'roleml hub init'.\n"
+
+
+def require_known_invitations(folder: Path) -> None:
+    """Raise CommandError if an invitation in the folder has a later format, and so must not be changed."""
+    for file in sorted(folder.glob(f"*{SUFFIX}")):
+        with suppress(OSError, YAMLError, ValueError):  # a damaged invitation has no known number
+            checked_content(load_yaml(file), file)
+
+
+def invite_device(
+    folder: Path, name: str, login: Mapping[str, str], sites: list[str], changes: Mapping[str, Any]
+) -> Path:
+    """Write the invitation of a device, with safe rules. ``changes`` add to them, or replace them.
+
+    An existing invitation keeps its other keys, since a device may be using it.
+    """
+    if (file := folder / f"{name}{SUFFIX}").exists():
+        return _write(file, _changed(read_text(file), {**changes, **login}))
+    rules = without_empty({**SAFE_RULES, "sites": sites, **changes})
+    explained = [
+        f"# {key}: {DEVICE_FILE.fields[key].description}\n{_entry(key, value)}\n"
+        for key, value in rules.items()
+    ]
+    own = _entries({"name": name, "folder": f"roleml-{name}", **login})
+    return _write(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
+
+
+def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
+    """Write the invitation of a user. ``pages`` says how an admin logs in to the management pages."""
+    head = _OF_USER.format(name=name) + (f"#\n# {pages}\n" if pages else "")
+    return _write(folder / f"{name}{SUFFIX}", f"{head}\n{_entries(login)}")
+
+
+def write_hub_file(file: Path, values: Mapping[str, Any]) -> None:
+    """Write these keys. The other keys and the comments of an existing file stay."""
+    _write(file, _changed(read_text(file) if file.exists() else _OF_HUB, values))
+
+
+def _changed(text: str, values: Mapping[str, Any]) -> str:
+    for key, value in values.items():
+        root = yaml.compose(text)
+        if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
+            text = _entries(yaml.safe_load(text))
+            root = yaml.compose(text)
+        for name, node in root.value if root else ():
+            if name.value == key:
+                end = len(text[: _end(node)].rstrip())
+                text = text[: name.start_mark.index] + _entry(key, value) + text[end:]
+                break
+        else:
+            text = f"{text.rstrip()}\n{_entry(key, value)}\n"
+    return text
+
+
+def _end(node: yaml.Node) -> int:
+    """Return the position after a value. The mark of a block would include the comments that follow it."""
+    if isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        return _end(node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1])
+    return int(node.end_mark.index)
+
+
+def _entries(values: Mapping[str, Any]) -> str:
+    return "".join(f"{_entry(key, value)}\n" for key, value in values.items())
+
+
+def _entry(key: str, value: Any) -> str:
+    if key == "authority":
+        return f"{key}: |\n{textwrap.indent(value.strip(), '  ')}"
+    written = yaml.safe_dump(
+        [value], default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 20
+    )
+    return f"{key}: {written.strip()[1:-1]}"
+
+
+def _write(file: Path, text: str) -> Path:
+    with replacing(file) as draft:
+        os.chmod(draft, 0o600)
+        draft.write_text(text, encoding="utf-8")
+    return file

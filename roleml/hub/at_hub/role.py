@@ -1,0 +1,338 @@
+"""The hub's role: the channels for users and devices, around the `Schedule`."""
+
+from __future__ import annotations
+
+import copy
+import logging
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
+from roleml.core.role.exceptions import CallerError
+from roleml.hosting.foreground import describe
+from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.store import State, Store
+from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.common.messages import BUSY_S, CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, from_mapping
+from roleml.hub.common.record import Line, Record
+from roleml.hub.common.submission import RESERVED, Submission
+from roleml.hub.site_rules.keyring import KeyDirectory
+from roleml.hub.site_rules.settings import HubSettings
+from roleml.library.conductor.fleet import FleetOptions
+from roleml.runs.folder import HUB_RECORD
+from roleml.shared.interfaces import Runnable
+from roleml.shared.system_errors import explain
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+TICK_S = 0.5
+#: The most queued and running runs of one user.
+MOST_OPEN = 100
+#: If no device checks in for longer than this, the cause may be the broker, or the hub's own network.
+QUIET_S = 2 * BUSY_S
+#: The record has one line for all files of a run that a user reads within this time.
+FETCH_S = 600.0
+
+
+class Hub(Role, Runnable):
+    """The role that keeps the queue of runs. It never calls a device: devices ask for their orders.
+
+    Args:
+        settings: returns the current settings.
+        runs: the parent of the folders that the servers write, each named by the number of its run. The hub's
+            record is beside it.
+        is_connected: tells whether the hub has its broker.
+    """
+
+    #: Lets the devices ask at once. It has no content, since everybody may subscribe.
+    changed = Event()
+
+    def __init__(
+        self,
+        settings: Callable[[], HubSettings],
+        store: Store,
+        runs: Path,
+        *,
+        is_connected: Callable[[], bool] = lambda: True,
+    ) -> None:
+        super().__init__()
+        self._settings, self._store, self._runs = settings, store, runs
+        self._lock, self._saving = threading.Lock(), threading.Lock()
+        self._schedule = Schedule(time.time())
+        self._submissions: dict[str, bytes] = {}
+        self._announced: dict[int, tuple[str, bool]] = {}
+        self._ended = threading.Event()
+        self._keys = KeyDirectory(runs.with_name("keys.json"))
+        self._is_connected, self._record = is_connected, Record(runs.with_name(HUB_RECORD))
+        self._state, self._last_deleted = State(), 0
+        #: the settings that admit all devices and owners in the schedule; None if they have to be checked
+        self._applied: HubSettings | None = None
+        #: the time of the last check-in of any device, and of each user's last fetch of each run in a state
+        self._heard, self._fetched = time.time(), dict[tuple[str, int, str], float]()
+
+    def restore(self) -> None:
+        """Continue with the stored queue. Raises the errors of `Store.load`, also for the other files."""
+        self._keys.load()
+        with suppress(OSError):  # the hub can work without its record, but not with one of a later format
+            self._record.lines()
+        state, self._submissions = self._store.load()
+        schedule, now = self._schedule, time.time()
+        schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
+        self._last_deleted = state.last_deleted
+        for name, labels in state.devices.items():
+            schedule.check_in(name, CheckIn(labels=labels), now)
+            schedule.lose(name, now)
+        for ticket in schedule.open:
+            if ticket.digest not in self._submissions:
+                schedule.end(ticket, "failed", "the hub has lost its settings", now)
+            elif ticket.hosts and not (self._runs / str(ticket.number)).exists():
+                ticket.begin_again()
+
+    def run(self) -> None:
+        while not self._ended.wait(TICK_S):
+            self._advance()
+
+    def stop(self) -> None:
+        self._ended.set()
+
+    def _advance(self, *, has_news: bool = False) -> bool:
+        """Make the due decisions, store them, and tell the devices. Return false if they are not stored."""
+        with self._saving:
+            settings, schedule = self._settings(), self._schedule
+            with self._lock:
+                if settings is not self._applied:
+                    self._apply(settings)
+                if not self._is_connected():
+                    schedule.excuse_users(time.time())
+                if schedule.advance(time.time()) or has_news:
+                    self._submissions = {
+                        each.digest: self._submissions[each.digest] for each in schedule.open
+                    }
+                    devices = {name: each.told.labels for name, each in schedule.members.items()}
+                    tickets = list(map(copy.copy, schedule.tickets.values()))
+                    self._state = State(tickets, devices, last_deleted=self._last_deleted)
+                state, submissions, ended = self._state, dict(self._submissions), schedule.take_ended()
+            for each in ended:
+                self._add_line(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
+            stored, before = self._store.save(state, submissions), self._announced
+            now = self._announced = {t.number: (t.state, t.waits) for t in state.tickets if t.state in OPEN}
+        for each in state.tickets if before != now else ():
+            if before.get(each.number) != now.get(each.number):
+                logger.info(
+                    "run %d of %s: %s", each.number, each.owner, f"{each.state}; {each.reason}".strip("; ")
+                )
+        if before != now:
+            self.changed.emit({})
+        return stored
+
+    def _apply(self, settings: HubSettings) -> None:
+        """Remove the devices, and end the runs of the users, that the settings do not admit."""
+        schedule, self._applied = self._schedule, settings
+        for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
+            schedule.remove(name)
+        for ticket in schedule.open:
+            if not settings.is_user(ticket.owner):
+                schedule.end(ticket, "stopped", f"{ticket.owner} was removed from the hub", time.time())
+
+    def _add_line(self, event: str, ticket: Ticket, by: str = "", reason: str = "") -> None:
+        """Add a line to the record. With a full disk, users must still be able to fetch and delete runs."""
+        try:
+            self._record.add(Line(event, ticket.number, ticket.owner, ticket.name, ticket.digest, by, reason))
+        except (OSError, CommandError) as error:
+            logger.warning("the record lacks that run %d was %s: %s", ticket.number, event, describe(error))
+
+    # for devices
+
+    @Service(expand=True)
+    def check_in(self, caller: RoleInstanceID, told: Any) -> dict[str, Any]:
+        """Take the `CheckIn` of a device, and return its `Orders`."""
+        name, state, settings = caller.actor_name, from_mapping(CheckIn, told), self._settings()
+        if name != HUB and (name in RESERVED or not settings.is_device(name)):
+            return asdict(
+                Orders(refusal=f"{name} is not among the 'devices' in the hub's file; waiting for that")
+            )
+        if not self.ctx.relationships.instance_belongs_to_relationship(caller, "device"):
+            self.ctx.relationships.add_to_relationship("device", caller)
+        if self._keys.record(name, state.key):
+            self.changed.emit({})
+        with self._lock:
+            now, self._applied = time.time(), settings if settings is self._applied else None
+            if name != HUB:
+                if now > self._heard + QUIET_S:
+                    self._schedule.excuse_devices(self._heard + QUIET_S, now)
+                self._heard = now
+            self._schedule.check_in(name, state, now)
+            orders = self._schedule.orders(name)
+        return asdict(replace(orders, keys=self._keys.news_for(state, settings)))
+
+    @MemberHandler("device", "lost")
+    def on_lost(self, device: RoleInstanceID, _: MemberChange) -> None:
+        with self._lock:
+            self._schedule.lose(device.actor_name, time.time())
+
+    @Service(expand=True)
+    def get_submission(self, caller: RoleInstanceID, token: str) -> bytes | None:
+        """Return the submission of a run in the caller's orders, or None if it is no longer among them."""
+        with self._lock:
+            for each in self._schedule.orders(caller.actor_name).runs:
+                if each.token == token:
+                    return self._submissions[self._schedule.tickets[each.number].digest]
+        return None
+
+    # for users; the broker stores their tasks while the hub is offline
+
+    @Task(expand=True)
+    def submit(self, caller: RoleInstanceID, packed: bytes) -> int:
+        """Queue a run, and return its number once it is stored."""
+        try:
+            submission = Submission.unpack(packed)
+        except ValueError as error:
+            raise CallerError(str(error)) from error
+        study, tickets = submission.study, self._schedule.tickets
+        folders = [int(each.name) for each in self._runs.glob("*") if each.name.isdecimal()]
+        with self._as_user(caller) as visible:
+            own = [each for each in visible.values() if each.owner == caller.actor_name]
+            number = next((each.number for each in own if each.digest == submission.digest), 0)
+            if is_new := not number:
+                self.require(
+                    sum(each.state in OPEN for each in own) < MOST_OPEN,
+                    f"you have {MOST_OPEN} open runs already",
+                )
+                number = max([self._last_deleted, *tickets, *folders]) + 1
+                tickets[number] = Ticket(
+                    number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
+                )
+                tickets[number].labelled = {label: [] for label in study.labels}
+                self._submissions[submission.digest], self._applied = packed, None
+            ticket = tickets[number]
+        if is_new:
+            self._add_line("submitted", ticket, caller.actor_name)
+        self._store_now()
+        return number
+
+    @Task(expand=True)
+    def stop_run(self, caller: RoleInstanceID, number: int) -> int:
+        """End a run, unless it has ended, and return its number."""
+        with self._as_user(caller, number) as visible:
+            if (ticket := visible[number]).state in OPEN:
+                ticket.stopped_by = caller.actor_name
+                self._schedule.end(ticket, "stopped", f"by {caller.actor_name}", time.time())
+        self._store_now()
+        return number
+
+    @Service(expand=True)
+    def delete_run(self, caller: RoleInstanceID, number: int) -> None:
+        """Delete an ended run with its files, even one that is too old to be listed. Its record remains."""
+        user, schedule, folder = caller.actor_name, self._schedule, self._runs / str(int(number))
+        self.require(user in self._settings().admins, f"{user} is not among the 'admins' of the hub")
+        with self._as_user(caller, None if folder.exists() else number) as visible:
+            ticket = visible.get(number) or Ticket(number, "", "", "", FleetOptions(), [], state="finished")
+            self.require(
+                ticket.state not in OPEN,
+                f"run {number} is {ticket.state}; first stop it: roleml stop {number}",
+            )
+            is_written = HUB in schedule.members and ticket.token in schedule.members[HUB].told.parts
+            self.require(not is_written, f"the server of run {number} is still ending; try again in a moment")
+            self._last_deleted = max(self._last_deleted, number)
+        try:
+            if folder.exists():
+                shutil.rmtree(folder)
+        except OSError as error:
+            raise CallerError(f"run {number} cannot be deleted: {explain(error)}") from error
+        with self._lock:
+            schedule.tickets.pop(number, None)
+        self._add_line("deleted", ticket, user)
+        self._store_now()
+
+    @Service(expand=True)
+    def get_record(self, caller: RoleInstanceID) -> dict[str, Any]:
+        """Return the `lines` of the record about the caller's runs. An admin gets all, and their `faults`."""
+        user, settings = caller.actor_name, self._settings()
+        self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
+        is_admin = user in settings.admins
+        lines = [asdict(each) for each in self._record.lines() if is_admin or each.owner == user]
+        return {"lines": lines, "faults": self._record.faults() if is_admin else []}
+
+    def _store_now(self) -> None:
+        while not self._advance(has_news=True) and not self._ended.wait(TICK_S):
+            pass  # until then, the broker keeps the task
+
+    @Service(expand=True)
+    def overview(self, caller: RoleInstanceID, number: int | None = None) -> dict[str, Any]:
+        """Return the caller's `Overview`, or only one run of it."""
+        schedule, now = self._schedule, time.time()
+        with self._as_user(caller, number) as visible:
+            runs = [
+                run_view(schedule, each, now) for each in visible.values() if number in (None, each.number)
+            ]
+            devices = device_views(schedule, visible, now) if number is None else []
+            return asdict(Overview(caller.actor_name, runs, devices))
+
+    @Service(expand=True)
+    def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:
+        """Return the size and the time of change of each file of a run."""
+        folder, found = self._folder(caller, number), {}
+        for file in folder.rglob("*"):
+            try:
+                if file.is_file() and not file.is_symlink():
+                    found[file.relative_to(folder).as_posix()] = file.stat().st_size, file.stat().st_mtime_ns
+            except FileNotFoundError:  # a draft that the server has renamed
+                continue
+        return found
+
+    @Service(expand=True)
+    def read_file(self, caller: RoleInstanceID, number: int, name: str, offset: int) -> bytes | None:
+        """Return up to `CHUNK_BYTES` of a file of a run, or None if it no longer exists."""
+        folder = self._folder(caller, number)
+        self.require((folder / name).resolve().is_relative_to(folder), "that is not a file of the run")
+        try:
+            with (folder / name).open("rb") as file:
+                self._record_fetch(caller, number)
+                file.seek(offset)
+                return file.read(CHUNK_BYTES)
+        except FileNotFoundError:
+            return None
+
+    def _record_fetch(self, caller: RoleInstanceID, number: int) -> None:
+        with self._as_user(caller, number) as visible:
+            now, ticket = time.time(), visible[number]
+            self._fetched = {key: at for key, at in self._fetched.items() if now - at < FETCH_S}
+            if (key := (caller.actor_name, number, ticket.state)) in self._fetched:
+                return
+            self._fetched[key] = now
+        self._add_line("fetched", ticket, caller.actor_name)
+
+    def _folder(self, caller: RoleInstanceID, number: int) -> Path:
+        with self._as_user(caller, number) as visible:
+            return (self._runs / str(visible[number].number)).resolve()
+
+    @contextmanager
+    def _as_user(self, caller: RoleInstanceID, number: int | None = None) -> Iterator[dict[int, Ticket]]:
+        """Hold the lock, and yield the runs that a user may see. A run of others is like a missing one."""
+        user, settings, schedule = caller.actor_name, self._settings(), self._schedule
+        self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
+        with self._lock:
+            schedule.attended[user] = time.time()
+            visible = {
+                n: each for n, each in schedule.tickets.items() if user in (each.owner, *settings.admins)
+            }
+            if number is not None and number not in visible:
+                raise CallerError(self._why_missing(user, number))
+            yield visible
+
+    def _why_missing(self, user: str, number: int) -> str:
+        with suppress(OSError, CommandError):
+            for line in self._record.lines():
+                is_visible = user in (line.owner, *self._settings().admins)
+                if (line.event, line.number) == ("deleted", number) and is_visible:
+                    return f"{line.by} has deleted run {number} from the hub"
+        return f"{user} has no run {number}"

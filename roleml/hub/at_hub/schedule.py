@@ -1,0 +1,403 @@
+"""The hub's decisions: which run gets which devices, and when it ends. No I/O, no clock, and no lock."""
+
+from __future__ import annotations
+
+import math
+import re
+import secrets
+from collections import Counter
+from collections.abc import Set
+from dataclasses import dataclass, field
+
+from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, Assignment, CheckIn, Orders
+from roleml.hub.common.status_text import abbreviate_names
+from roleml.library.conductor.fleet import FleetOptions
+from roleml.library.conductor.helpers import match_actors
+from roleml.shared.units import ago, counted
+
+#: A device without a check-in for this long is offline, even if it is connected.
+SILENT_S = 45.0
+#: A run does not start without a device that has left less than this long ago: it may just be restarting.
+RETURN_S = 15.0
+#: The number of ended runs that are listed. The folders of older ones remain.
+KEPT_RUNS = 1000
+_STARTING = Activity()
+
+
+def _new_token() -> str:
+    return secrets.token_hex(16)
+
+
+@dataclass
+class Ticket:
+    """The lasting state of a submitted run. Times are in seconds since 1970."""
+
+    number: int
+    owner: str
+    name: str
+    #: the digest of the submission, which tells a redelivery from a new run
+    digest: str
+    fleet: FleetOptions
+    #: the actors that need a device; empty if each device is a client under its own name
+    actors: list[str]
+    token: str = field(default_factory=_new_token)
+    state: str = "queued"
+    reason: str = ""
+    began: float | None = None
+    ended: float | None = None
+    hosts: dict[str, str] = field(default_factory=dict)
+    waits: bool = True
+    refusals: dict[str, str] = field(default_factory=dict)
+    #: the server's last activity, and the number of devices at work, once the run has ended
+    last: Activity = field(default_factory=Activity)
+    present: int = 0
+    #: the user who has stopped the run
+    stopped_by: str = ""
+    #: the devices whose data have changed during the run
+    changed_data: list[str] = field(default_factory=list)
+    #: see `Assignment.labelled`
+    labelled: dict[str, list[str]] = field(default_factory=dict)
+
+    @property
+    def needed(self) -> int:
+        return self.fleet.at_least or len(self.actors) or 1
+
+    def begin_again(self) -> None:
+        """Queue the run under a new token, so that devices discard their parts of it."""
+        self.state, self.token, self.hosts, self.waits = "queued", _new_token(), {}, True
+
+
+@dataclass
+class Member:
+    """The last known state of a device."""
+
+    told: CheckIn
+    seen: float
+    #: the last time at which the device could work
+    available: float
+    online: bool = True
+
+    @property
+    def works(self) -> bool:
+        return self.online and not self.told.paused
+
+
+@dataclass
+class _Roster:
+    """The machines of an open run, by their state. It is updated whenever one of them changes."""
+
+    token: str
+    #: the devices that the run has, or else those that fit its wishes
+    asked: set[str] = field(default_factory=set)
+    #: the asked devices that work, and have not refused
+    able: set[str] = field(default_factory=set)
+    #: connected machines without a verdict; and those among them whose owners have to approve the run
+    undecided: set[str] = field(default_factory=set)
+    unapproved: set[str] = field(default_factory=set)
+    #: the difference of both at the last `advance`, so that it fits the ticket's reason and refusals
+    due: set[str] = field(default_factory=lambda: {HUB})
+    refusals: dict[str, str] = field(default_factory=dict)
+    #: the device that each actor would get; None after a change
+    hosts: dict[str, str] | None = None
+
+
+class Schedule:
+    """The runs and the devices of a hub, whose own machine is the member `HUB`.
+
+    Runs start in the order of their numbers. A later run overtakes only on other devices, or if the earlier
+    one lacks devices or approvals anyway. The choice of devices does not depend on other runs, so neither do
+    the results.
+    """
+
+    def __init__(self, now: float) -> None:
+        self.tickets: dict[int, Ticket] = {}
+        self.members: dict[str, Member] = {}
+        self._since = now
+        #: the end of the last outage, after which all devices get the time to return
+        self._reachable = -math.inf
+        #: the last time at which each user has asked for news
+        self.attended: dict[str, float] = {}
+        self._rosters: dict[int, _Roster] = {}
+        #: the names of the members in order; None after a change
+        self._order: list[str] | None = None
+        #: True if the next `advance` has to look at the queue
+        self._has_news = True
+        self._ended: list[Ticket] = []
+
+    @property
+    def open(self) -> list[Ticket]:
+        return [each for each in self.tickets.values() if each.state in OPEN]
+
+    def check_in(self, name: str, told: CheckIn, now: float) -> None:
+        before = self.members.get(name)
+        self.members[name] = Member(told, now, before.available if before and told.paused else now)
+        if before is None:
+            self._order = None
+        if before is None or not before.online or _decisive(before.told) != _decisive(told):
+            self._update(name)
+
+    def lose(self, name: str, now: float) -> None:
+        member = self.members.get(name)
+        if member is not None:
+            member.available, member.online = now if member.works else member.available, False
+            self._update(name)
+
+    def remove(self, name: str) -> None:
+        del self.members[name]
+        self._order = None
+        self._update(name)
+
+    def excuse_devices(self, begin: float, end: float) -> None:
+        """Do not count a time in which no device could reach the hub as an absence."""
+        if end - begin > IDLE_S:  # even devices without runs were due
+            self._reachable = end
+        for name in {name for each in self.open for name in each.hosts.values()} & self.members.keys():
+            member = self.members[name]
+            member.available += max(0.0, end - max(begin, member.available))
+
+    def excuse_users(self, now: float) -> None:
+        """Count the time for which runs are unattended from now, since users cannot reach the hub."""
+        self._since = now
+
+    def orders(self, name: str) -> Orders:
+        """Return the runs that a device has to judge, or to work for."""
+        return Orders(
+            [
+                Assignment(
+                    each.number, each.owner, each.token, each.hosts, each.waits or name != HUB, each.labelled
+                )
+                for each in self.open
+                if name == HUB or name in self._roster(each).asked
+            ]
+        )
+
+    def activity(self, name: str, ticket: Ticket) -> Activity:
+        member = self.members.get(name)
+        return member.told.parts.get(ticket.token, _STARTING) if member else _STARTING
+
+    def present(self, ticket: Ticket) -> list[str]:
+        """Return the devices of an open run that can work for it now."""
+        able = self._roster(ticket).able
+        return [name for name in ticket.hosts.values() if name in able]
+
+    def undecided(self, ticket: Ticket) -> list[str]:
+        """Return the connected machines whose verdict on a queued run is due, as of the last `advance`."""
+        return self._in_order(self._roster(ticket).due)
+
+    def end(self, ticket: Ticket, state: str, reason: str, now: float) -> None:
+        ticket.last, ticket.present = self.activity(HUB, ticket), len(self.present(ticket))
+        ticket.state, ticket.reason, ticket.ended = state, reason, now
+        del self._rosters[ticket.number]
+        self._ended.append(ticket)
+        self._has_news = True
+        for number in [number for number, each in self.tickets.items() if each.state not in OPEN][
+            :-KEPT_RUNS
+        ]:
+            del self.tickets[number]
+
+    def take_ended(self) -> list[Ticket]:
+        """Return the runs that have ended since the last call."""
+        ended, self._ended = self._ended, []
+        return ended
+
+    def advance(self, now: float) -> bool:
+        """End and start the runs that are due. Return false if no run or device has changed."""
+        for name, member in self.members.items():
+            if member.online and now - member.seen > SILENT_S:
+                self.lose(name, member.available)
+        for ticket in self.open:
+            if (refusals := self._roster(ticket).refusals) != ticket.refusals:
+                ticket.refusals = {name: refusals[name] for name in self._in_order(refusals.keys())}
+            if (ending := self._ending(ticket, now)) is not None:
+                self.end(ticket, *ending, now)
+            elif ticket.state == "running" and ticket.waits:
+                self._leave_behind(ticket, now)
+        has_news, self._has_news, reserved = self._has_news, False, set[str]()
+        for ticket in self.open if has_news else ():
+            if ticket.state == "queued":
+                ticket.reason = self._start(ticket, reserved, now)
+        return has_news
+
+    def _roster(self, ticket: Ticket) -> _Roster:
+        roster = self._rosters.get(ticket.number)
+        if roster is None or roster.token != ticket.token:
+            roster = _Roster(ticket.token, set(ticket.hosts.values()))
+            roster.refusals = dict(ticket.refusals) if ticket.hosts else {}
+            for name in {HUB, *(roster.asked or self.members)}:
+                self._enter(name, ticket, roster)
+            self._rosters[ticket.number], self._has_news = roster, True
+        return roster
+
+    def _update(self, name: str) -> None:
+        self._has_news = True
+        for ticket in self.open:
+            self._enter(name, ticket, self._roster(ticket))
+
+    def _enter(self, name: str, ticket: Ticket, roster: _Roster) -> None:
+        """Bring the roster of a run up to date for one machine."""
+        member, token = self.members.get(name), ticket.token
+        if not ticket.hosts:
+            _include(roster.asked, name, self._fits(name, ticket))
+        is_asked = name == HUB or name in roster.asked
+        if ticket.hosts and not is_asked:
+            return
+        if member is None:
+            refusal = roster.refusals.get(HUB) if name == HUB else "it was removed from the hub"
+            is_undecided, is_unapproved = name == HUB, False
+        else:
+            refusal = member.told.verdicts.get(token) or self.activity(name, ticket).error
+            if self.activity(name, ticket).data_changed and name not in ticket.changed_data:
+                ticket.changed_data = sort_naturally([*ticket.changed_data, name])
+            is_undecided = is_asked and member.online and token not in member.told.verdicts
+            is_unapproved = is_undecided and token in member.told.unapproved
+        roster.refusals.pop(name, None)
+        if refusal and is_asked:
+            roster.refusals[name] = refusal
+        is_willing = name in roster.asked and not refusal and not (ticket.hosts and is_unapproved)
+        if (is_able := is_willing and self._works(name)) != (name in roster.able):
+            roster.hosts = None
+        _include(roster.able, name, is_able)
+        _include(roster.undecided, name, is_undecided)
+        _include(roster.unapproved, name, is_unapproved)
+
+    def _works(self, name: str) -> bool:
+        return name in self.members and self.members[name].works
+
+    def _fits(self, name: str, ticket: Ticket) -> bool:
+        member, wish = self.members.get(name), ticket.fleet
+        if member is None or name == HUB:
+            return False
+        return set(wish.labels) <= set(member.told.labels) and bool(match_actors([name], wish.devices))
+
+    def _in_order(self, names: Set[str]) -> list[str]:
+        """Sort the names of machines: the hub, the members, and removed devices."""
+        if not names:
+            return []
+        if self._order is None:
+            self._order = [HUB, *sort_naturally([name for name in self.members if name != HUB])]
+        known = [name for name in self._order if name in names]
+        return known if len(known) == len(names) else known + sort_naturally(list(names - set(known)))
+
+    def _ending(self, ticket: Ticket, now: float) -> tuple[str, str] | None:
+        """Return the final state of a run with its reason, if the run has to end."""
+        wish, failure, roster = ticket.fleet, "failed" if ticket.hosts else "refused", self._roster(ticket)
+        if self.activity(HUB, ticket).state == "finished":
+            return "finished", ticket.reason
+        if wish.max_seconds and ticket.began is not None and now - ticket.began > wish.max_seconds:
+            return "stopped", f"it has reached its limit of {ago(wish.max_seconds)}"
+        attended = max(self.attended.get(ticket.owner, self._since), self._since)
+        if wish.unattended_s and now - attended > wish.unattended_s:
+            return "stopped", f"{ticket.owner} has not looked at it for {ago(wish.unattended_s)}"
+        if not ticket.hosts and len(roster.undecided) > len(roster.unapproved):
+            return None
+        if HUB in ticket.refusals:
+            return failure, "its server has failed" if ticket.hosts else "the hub does not run its server"
+        left = len(roster.asked) - len(roster.asked.intersection(ticket.refusals))
+        if left < ticket.needed <= len(roster.asked):
+            return failure, f"it needs {counted(ticket.needed, 'device')}, and {left} can take part"
+        return None
+
+    def _leave_behind(self, ticket: Ticket, now: float) -> None:
+        """Stop waiting for absent devices, if one has failed or is away for too long, and enough are left."""
+        roster = self._roster(ticket)
+        if not ticket.needed <= len(roster.able) < len(roster.asked):
+            return
+        heard = max(self.members[name].seen for name in roster.able)  # after that, the broker may be away
+        gone = [
+            name
+            for name in roster.asked - roster.able
+            if name in ticket.refusals or min(now, heard) - self.members[name].available > ticket.fleet.wait_s
+        ]
+        if gone:
+            ticket.waits, ticket.reason = False, f"it went on without {', '.join(sort_naturally(gone))}"
+            self._has_news = True
+
+    def _start(self, ticket: Ticket, reserved: set[str], now: float) -> str:
+        """Start a run, or return why it waits. If it only waits for other runs, it reserves its devices."""
+        roster = self._roster(ticket)
+        roster.due = roster.undecided - roster.unapproved
+        if roster.hosts is None:
+            roster.hosts = _placed(ticket.actors, self._in_order(roster.able))
+        hosts, devices = roster.hosts, set(roster.hosts.values())
+        if len(hosts) < ticket.needed:
+            lack = f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
+            return lack + self._unfit(ticket) + self._absent(roster)
+        if unapproved := roster.unapproved & devices:
+            return f"it waits for the approval of {abbreviate_names(self._in_order(unapproved))}"
+        ahead = not reserved.isdisjoint(devices)
+        reserved |= devices
+        if roster.due:
+            return "the devices are being asked"
+        if not self._works(HUB):
+            return f"the hub is paused: {self.members[HUB].told.paused}"
+        away = {name: self.members[name] for name in roster.asked - roster.able - roster.refusals.keys()}
+        returning = [
+            name
+            for name, each in away.items()
+            if not each.online and now - max(each.available, self._reachable) < RETURN_S
+        ]
+        if returning and len(hosts) != len(ticket.actors):
+            self._has_news = True  # time alone ends this wait
+            return f"{sort_naturally(returning)[0]} has just left, and may return"
+        if ahead or not self._has_room(ticket, devices):
+            return "other runs come first"
+        reserved -= devices
+        ticket.state, ticket.hosts, ticket.began = "running", hosts, now
+        ticket.labelled = {
+            label: [name for name in hosts.values() if label in self.members[name].told.labels]
+            for label in ticket.labelled
+        }
+        ticket.token = _new_token()  # all devices that were asked know the old one
+        return ""
+
+    def _unfit(self, ticket: Ticket) -> str:
+        """Name the run's wishes, if they exclude devices."""
+        if len(self._roster(ticket).asked) == len(self.members) - (HUB in self.members):
+            return ""
+        wish = ticket.fleet
+        names = [] if wish.devices == FleetOptions.devices else [f"a name that matches '{wish.devices}'"]
+        return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
+
+    def _absent(self, roster: _Roster) -> str:
+        """Name the devices that a queued run could have if they worked."""
+        names = self._in_order(roster.asked - roster.able - roster.refusals.keys())
+        return "".join(
+            f"; {state}: {abbreviate_names(these)}"
+            for state, online in (("offline", False), ("paused", True))
+            if (these := [name for name in names if self.members[name].online == online])
+        )
+
+    def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
+        runs = Counter[str]()
+        for other in (each for each in self.open if each.hosts):
+            common = devices & self._roster(other).asked
+            if common and not (ticket.fleet.share and other.fleet.share):
+                return False
+            runs.update([HUB, *common])
+        return all(runs[name] < self.members[name].told.max_runs for name in (HUB, *devices))
+
+
+def _decisive(told: CheckIn) -> object:
+    """Return the part of a check-in on which rosters and starts depend. The rest changes each second."""
+    faults = {
+        t: (each.error, each.data_changed)
+        for t, each in told.parts.items()
+        if each.error or each.data_changed
+    }
+    return told.labels, told.max_runs, told.paused, told.verdicts, told.unapproved, faults
+
+
+def _include(names: set[str], name: str, is_included: bool) -> None:
+    (names.add if is_included else names.discard)(name)
+
+
+def _placed(actors: list[str], devices: list[str]) -> dict[str, str]:
+    """Give each actor the device of its name, or else the next one."""
+    named = {name: name for name in devices if name in actors or not actors}
+    rest = ([name for name in names if name not in named] for names in (actors, devices))
+    return named | dict(zip(*rest, strict=False))
+
+
+def sort_naturally(names: list[str]) -> list[str]:
+    """Sort names so that lab2 comes before lab10."""
+    return sorted(names, key=lambda name: re.sub(r"\d+", lambda number: number[0].zfill(20), name))

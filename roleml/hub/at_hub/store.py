@@ -1,0 +1,134 @@
+"""The hub's queue of runs, stored twice: on the broker and in the hub's folder. The newer copy counts.
+
+So the queue survives a lost or full disk, a folder from a backup, and the move to an empty broker.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import zlib
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Protocol
+
+from roleml.hub.at_hub.schedule import Ticket
+from roleml.hub.common.formats import FORMAT, checked_content
+from roleml.hub.common.messages import OPEN, from_mapping
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.replacing import replacing
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+QUEUE = "queue"
+
+
+@dataclass(frozen=True)
+class State:
+    """All that the next process of the hub needs, except for the submissions."""
+
+    tickets: list[Ticket] = field(default_factory=list)
+    #: the labels of each known device
+    devices: dict[str, list[str]] = field(default_factory=dict)
+    revision: int = field(default=0, compare=False)
+    #: the highest number of a deleted run, which no later run may get
+    last_deleted: int = 0
+
+
+class Place(Protocol):
+    """Storage for values by key. Its methods raise OSError or MsgConnectionError."""
+
+    def put(self, key: str, value: bytes) -> None: ...
+    def get(self, key: str) -> bytes | None: ...
+    def delete(self, key: str) -> None: ...
+
+
+class Folder:
+    """A place with a file for each key."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def put(self, key: str, value: bytes) -> None:
+        self._path.mkdir(parents=True, exist_ok=True)
+        with replacing(self._path / key, only_writer=True) as draft:
+            draft.write_bytes(value)
+
+    def get(self, key: str) -> bytes | None:
+        file = self._path / key
+        return file.read_bytes() if file.exists() else None
+
+    def delete(self, key: str) -> None:
+        (self._path / key).unlink(missing_ok=True)
+
+
+@dataclass
+class _Copy:
+    place: Place
+    state: State | None = None
+    submissions: set[str] = field(default_factory=set)
+    failing: bool = False
+
+
+class Store:
+    """The copies of a hub's state. Use it from one thread at a time."""
+
+    def __init__(self, places: Sequence[Place]) -> None:
+        self._copies = [_Copy(place) for place in places]
+        self._state = State()
+
+    def load(self) -> tuple[State, dict[str, bytes]]:
+        """Return the newest state, and the submissions of its open runs by digest.
+
+        Raises the errors of `Place`, and CommandError if the only copies are damaged, or if any copy has a
+        later format. That copy may be the newest one, so the other must not replace it.
+        """
+        stored = [value for each in self._copies if (value := each.place.get(QUEUE)) is not None]
+        states = [state for state in map(_decoded, stored) if state is not None]
+        if stored and not states:
+            raise CommandError("the hub's queue is damaged; restore its folder from a backup")
+        newest = max(states, key=lambda state: state.revision, default=State())
+        self._state = State(revision=newest.revision)
+        submissions = {}
+        for digest in (ticket.digest for ticket in newest.tickets if ticket.state in OPEN):
+            for copy in self._copies:
+                if (value := copy.place.get(digest)) is not None:
+                    submissions[digest] = value
+                    copy.submissions.add(digest)
+        return newest, submissions
+
+    def save(self, state: State, submissions: Mapping[str, bytes]) -> bool:
+        """Update the copies that are outdated. Return false if none could be written."""
+        if state != self._state:
+            self._state = replace(state, revision=self._state.revision + 1)
+        for copy in self._copies:
+            if copy.state is self._state:
+                continue
+            try:
+                self._update(copy, submissions)
+            except (OSError, MsgConnectionError) as error:
+                if not copy.failing:
+                    logger.warning("a copy of the queue cannot be written; trying again: %s", error)
+                copy.failing = True
+        return any(copy.state is self._state for copy in self._copies)
+
+    def _update(self, copy: _Copy, submissions: Mapping[str, bytes]) -> None:
+        for digest in submissions.keys() - copy.submissions:
+            copy.place.put(digest, submissions[digest])
+            copy.submissions.add(digest)
+        stored = {"format": FORMAT, **asdict(self._state)}
+        copy.place.put(QUEUE, zlib.compress(json.dumps(stored).encode()))
+        copy.state, copy.failing = self._state, False
+        for digest in copy.submissions - submissions.keys():
+            copy.place.delete(digest)
+            copy.submissions.remove(digest)
+
+
+def _decoded(value: bytes) -> State | None:
+    try:
+        return from_mapping(State, checked_content(json.loads(zlib.decompress(value)), "the hub's queue"))
+    except (zlib.error, ValueError, TypeError) as error:
+        logger.warning("a copy of the queue is damaged: %s", error)
+        return None

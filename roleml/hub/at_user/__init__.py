@@ -1,0 +1,1 @@
+"""The code on a user's machine: it packs, submits, watches and fetches runs."""

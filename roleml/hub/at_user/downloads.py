@@ -1,0 +1,148 @@
+"""Local copies of the folders of submitted runs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection
+from contextlib import nullcontext
+from pathlib import Path
+
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
+from roleml.hub.common.status_text import plain_error, state_and_refusals
+from roleml.hub.execution.supervisor import SERVER_STOP_S
+from roleml.library.recorder.logs import LOGS, LogLine, LogReader
+from roleml.runs.baselines import baselines_in
+from roleml.runs.folder import RUN, RUNS
+from roleml.runs.report.charts import number as shown
+from roleml.runs.report.curves import is_detail
+from roleml.runs.report.data import Reader
+from roleml.runs.report.page import write
+from roleml.runs.report.result import result_of
+from roleml.runs.run import Run, State
+from roleml.shared.replacing import replacing
+from roleml.shared.usage import CommandError
+
+_STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
+
+#: the suffixes of the files that a report is made of
+REPORTED = (".json", ".jsonl", ".yaml")
+#: the devices' warnings about their data, such as the notes on leaks, that stand below a result
+_MOST_OF_DATA = 10
+#: the different warnings in the logs that `RunWarnings` returns
+_MOST_LOGGED = 20
+_MORE = "further warnings are only in the run's log: roleml fetch, and then roleml logs"
+
+
+class RunCopy:
+    """The copy of a run's folder, or `only` of some suffixes and names. For one thread at a time."""
+
+    def __init__(self, client: HubClient, number: int, folder: Path, only: Collection[str] = ()) -> None:
+        self._client, self._number, self._only = client, number, only
+        self.folder = folder.resolve()
+        self._copied: dict[str, tuple[int, int]] = {}
+
+    def update(self, view: RunView) -> bool:
+        """Download what is new. Return false if the run has no folder yet."""
+        files = self._client.ask("list-files", number=self._number)
+        for name, state in files.items():
+            file = (self.folder / name).resolve()
+            if not file.is_relative_to(self.folder):
+                raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
+            if state != self._copied.get(name) and (
+                not self._only or file.suffix in self._only or name in self._only
+            ):
+                grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
+                if self._download(name, file, grows=grows):
+                    self._copied[name] = state
+        if RUN in self._copied and view.state in _STATES:  # only the hub knows why
+            run = Run.read(self.folder)
+            run.state, run.reason = (
+                _STATES[view.state],
+                "\n".join([*state_and_refusals(view), *view.warnings]),
+            )
+            run.save()
+        return RUN in files
+
+    def _download(self, name: str, file: Path, *, grows: bool) -> bool:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        with (
+            nullcontext(file) if grows else replacing(file) as draft,
+            draft.open("ab" if grows else "wb") as stream,
+        ):
+            while chunk := self._client.ask(
+                "read-file", number=self._number, name=name, offset=stream.tell()
+            ):
+                stream.write(chunk)
+                if len(chunk) < CHUNK_BYTES:
+                    break
+        if chunk is None:
+            file.unlink()
+        return chunk is not None
+
+
+class RunWarnings:
+    """The warnings of a run that goes on, from its logs and from the hub, each once."""
+
+    def __init__(self, client: HubClient, number: int, folder: Path) -> None:
+        self._copy, self._reader = RunCopy(client, number, folder, [LOGS]), LogReader(folder / LOGS)
+        self._logged: set[str] = set()
+        self._of_hub: list[str] = []
+
+    def new(self, view: RunView) -> list[str]:
+        """Return the lines to print since the last call."""
+        self._copy.update(view)
+        lines = []
+        for text in (_warning(line) for line in self._reader.new() if line.is_warning):
+            if text not in self._logged and len(self._logged) <= _MOST_LOGGED:
+                self._logged.add(text)
+                lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
+        lines += [f"warning: {each}" for each in view.warnings if each not in self._of_hub]
+        self._of_hub = view.warnings
+        return lines
+
+
+def _warning(line: LogLine) -> str:
+    first, _, _ = plain_error(line.text).partition("\n")  # a traceback may follow
+    return f"warning of {line.actor}: {first}"
+
+
+def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[RunView, Path]:
+    """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
+
+    Raises:
+        CommandError: the run has no files, or the folder has something else.
+    """
+    view = client.wait(number, lambda view: view.state in OPEN or HUB not in view.waiting, SERVER_STOP_S)
+    described = client.ask("read-file", number=number, name=RUN, offset=0)
+    if described is None:
+        raise CommandError(
+            f"the hub has no files of run {number}; its state is: {'; '.join(state_and_refusals(view))}"
+        )
+    folder = folder or RUNS / f"hub-{number}-{Path(view.name).name}"
+    is_same = (folder / RUN).exists() and Run.read(folder).id == json.loads(described)["id"]
+    if not is_same and any(folder.glob("*")):
+        raise CommandError(f"{folder} is not empty; name another folder with --output")
+    RunCopy(client, number, folder).update(view)
+    write(folder)
+    return view, folder
+
+
+def result_lines(folder: Path) -> list[str]:
+    """Return the result of a run as its report begins with it, or else the figures of its study."""
+    run = Reader(folder).read()
+    if run.statistics:
+        return repr(run.statistics).splitlines()
+    result, lines = result_of(run), []
+    for caption, values in result.groups.items():
+        if numbers := [
+            f"{name} {shown(value)}"
+            for name, value in values.items()
+            if isinstance(value, int | float) and not is_detail(name, values)
+        ]:
+            lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
+    if baselines := baselines_in(run.description and run.description.result):
+        lines += [baselines.verdict, *baselines.lines()]
+    of_data = (line.text for line in run.logs if line.is_warning and line.logger == "roleml.data")
+    warnings = dict.fromkeys([*map(plain_error, run.warnings), *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
+    return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in warnings)]

@@ -1,0 +1,83 @@
+"""The name and the broker URL of a device, a user or the hub."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from pathlib import Path
+from urllib.parse import quote, unquote, urlsplit
+
+from roleml.core.context import check_name
+from roleml.hosting.launch import chosen_broker
+from roleml.hub.common.formats import checked_content
+from roleml.messaging.transport import check_url
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml
+
+#: The variable with the path of a user's invitation.
+INVITATION = "ROLEML_INVITATION"
+_FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=([^&]+)")
+
+
+def login(
+    broker: str | None, name: str | None = None, *, password: str | None = None, authority: str | None = None
+) -> tuple[str, str]:
+    """Return the name to act under, and a URL that works in any working directory.
+
+    By default, the name is the user of the URL. In ``amqps://north@host/study``, that user stands for
+    ``study.north``, as `roleml broker provision` names it. ``{host}`` in a name is the machine's name.
+    ``password`` and ``authority`` are those of `Settings`, for a URL without its own.
+
+    Raises:
+        CommandError: the URL or the name is missing or wrong.
+    """
+    url = chosen_broker(broker, "")
+    if not url.startswith(("amqp://", "amqps://")):
+        raise CommandError("name the hub's RabbitMQ with --broker amqp://NAME@host/vhost, or ROLEML_BROKER")
+    url = _FILES.sub(lambda found: f"{found[1]}={quote(os.path.abspath(unquote(found[2])), '/{}')}", url)
+    if authority and "cafile=" not in url:
+        url = with_option(url, "cadata", authority)
+    try:
+        check_url(url)
+        parts = urlsplit(url)
+        if password and parts.username and not parts.password and "password_file=" not in parts.query:
+            url = url.replace(f"//{parts.username}", f"//{parts.username}:{quote(password, safe='')}", 1)
+        vhost, user = unquote(parts.path[1:]), unquote(parts.username or "")
+        name = name or (user or os.environ.get("ROLEML_BROKER_USER", "")).removeprefix(f"{vhost}.")
+        if name in ("", "{actor}"):
+            raise ValueError("the broker URL has no user: write amqp://NAME@host/vhost, or add --name NAME")
+        name = check_name("actor", with_host(name))
+        if user == name and vhost not in ("", "/"):
+            url = url.replace(f"//{user}", "//{actor}", 1)
+        check_url(url, name)
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    return name, url
+
+
+def user_login(broker: str | None, name: str | None = None) -> tuple[str, str]:
+    """Do the same as `login`, but ``broker`` may be the path of an invitation, by default `INVITATION`."""
+    broker = broker or os.environ.get(INVITATION)
+    if not broker or "://" in broker or ("@" in broker and not os.path.isfile(broker)):  # a wrong URL
+        return login(broker, name)
+    with reading(file := Path(broker).expanduser()):
+        document = checked_content(load_yaml(file), file)
+    url, password, authority = map(
+        (document if isinstance(document, dict) else {}).get, ("broker", "password", "authority")
+    )
+    if not (isinstance(url, str) and isinstance(password, str | None) and isinstance(authority, str | None)):
+        raise CommandError(f"{file} is not an invitation; name a file that 'roleml hub init' has written")
+    return login(url, name, password=password, authority=authority)
+
+
+def with_option(url: str, name: str, value: str) -> str:
+    """Add an option to the URL of a RabbitMQ. Other URLs have no options."""
+    if not url.startswith("amqp"):
+        return url
+    return f"{url}{'&' if '?' in url else '?'}{name}={quote(value, safe='')}"
+
+
+def with_host(name: str) -> str:
+    """Replace ``{host}`` by the machine's name."""
+    return name.replace("{host}", re.sub(r"[^\w-]", "-", socket.gethostname()))

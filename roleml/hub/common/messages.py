@@ -1,0 +1,172 @@
+"""The values that the hub, its devices and its users exchange.
+
+They travel as plain mappings. A receiver ignores fields that it does not know, so devices can be upgraded one
+by one. Give each new field a default.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, is_dataclass
+from functools import cache
+from types import UnionType
+from typing import Any, TypeVar, cast, get_args, get_origin, get_type_hints
+
+from roleml.core.context import RoleInstanceID
+
+T = TypeVar("T")
+
+HUB = "hub"
+HUB_ROLE = RoleInstanceID(HUB, "hub")
+#: The states of a run that has not ended. The others are finished, failed, stopped and refused.
+OPEN = ("queued", "running")
+#: The interval of a device's check-ins with and without a run. The hub's event `changed` shortens the wait.
+BUSY_S, IDLE_S = 1.0, 10.0
+#: The most bytes of a file in one answer.
+CHUNK_BYTES = 4 << 20
+
+
+@dataclass(frozen=True)
+class Activity:
+    """The state of the process that works for one run on one machine."""
+
+    #: starting, running, finished or failed
+    state: str = "starting"
+    error: str = ""
+    #: the actors whose answers are pending
+    waits_for: list[str] = field(default_factory=list)
+    #: the oldest running handler, its age, and its mean duration
+    handler: str = ""
+    for_s: float = 0.0
+    usual_s: float | None = None
+    #: the time for which that handler has neither used the processor nor waited for a call
+    idle_s: float = 0.0
+    #: only from the server: a text such as `round 3/10`, and the last metrics
+    position: str = ""
+    metrics: dict[str, float] = field(default_factory=dict)
+    #: the size of the messages that this process has sent
+    nbytes: int = 0
+    #: true if the device's data differ from those with which the run began
+    data_changed: bool = False
+
+
+@dataclass(frozen=True)
+class CheckIn:
+    """The state of a device. Runs are named by their tokens."""
+
+    version: str = ""
+    labels: list[str] = field(default_factory=list)
+    max_runs: int = 1
+    #: the reason why the device does not work at the moment
+    paused: str = ""
+    #: the reason for refusing each run; empty if the device accepts it
+    verdicts: dict[str, str] = field(default_factory=dict)
+    parts: dict[str, Activity] = field(default_factory=dict)
+    #: its public key, if it has made one, and the fingerprint of the last `Orders.keys`
+    key: str = ""
+    keys_seen: str = ""
+    #: the runs that wait for the approval of the device's owner; they have no verdict yet
+    unapproved: list[str] = field(default_factory=list)
+    #: the lowest `min_count` that it accepts
+    min_count: int = 1
+
+
+@dataclass(frozen=True)
+class Assignment:
+    """A run that a device is asked about, or takes part in."""
+
+    number: int
+    owner: str
+    #: the secret from which the run's names at the broker are made
+    token: str
+    #: the device of each actor; other actors run at the hub. Empty while the run is queued
+    hosts: dict[str, str] = field(default_factory=dict)
+    #: whether the server waits for devices that are away
+    waits: bool = True
+    #: for each label by which the run divides its devices, those that had it at the start
+    labelled: dict[str, list[str]] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if not self.token.isalnum():  # it becomes the name of a folder
+            raise TypeError("a token has only letters and digits")
+
+
+@dataclass(frozen=True)
+class Orders:
+    """All runs that concern a device. It ends its part of any other run."""
+
+    runs: list[Assignment] = field(default_factory=list)
+    #: the reason why the hub does not admit the device
+    refusal: str = ""
+    #: the public keys of all devices, unless the device has seen them
+    keys: dict[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class RunView:
+    """A run, as its owner sees it."""
+
+    number: int
+    owner: str
+    name: str
+    state: str
+    #: why the run waits, or why it has ended
+    reason: str = ""
+    position: str = ""
+    metrics: dict[str, float] = field(default_factory=dict)
+    seconds: float = 0.0
+    hosts: dict[str, str] = field(default_factory=dict)
+    #: the number of its devices that are at work
+    present: int = 0
+    #: the state of each device that the run waits for
+    waiting: dict[str, str] = field(default_factory=dict)
+    hanging: list[str] = field(default_factory=list)
+    refusals: dict[str, str] = field(default_factory=dict)
+    #: the devices that have not yet said whether they accept the run
+    undecided: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class DeviceView:
+    """A device, as a user sees it."""
+
+    name: str
+    #: free, busy, paused or offline
+    state: str
+    detail: str = ""
+    labels: list[str] = field(default_factory=list)
+    version: str = ""
+    min_count: int = 1
+
+
+@dataclass(frozen=True)
+class Overview:
+    """All that one user may see."""
+
+    user: str
+    runs: list[RunView] = field(default_factory=list)
+    devices: list[DeviceView] = field(default_factory=list)
+
+
+def from_mapping(cls: type[T], value: Any) -> T:
+    """Undo `dataclasses.asdict`. Raises TypeError for a missing field, or a value of a wrong type."""
+    return cast(T, _parsed(cls, value))
+
+
+_hints = cache(get_type_hints)
+
+
+def _parsed(hint: Any, value: Any) -> Any:
+    kind, inner = get_origin(hint) or hint, get_args(hint)
+    if kind is Any:
+        return value
+    if kind is UnionType:  # X | None
+        return None if value is None else _parsed(inner[0], value)
+    expected: Any = dict if is_dataclass(kind) else int | float if kind is float else kind
+    if not isinstance(value, expected):
+        raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
+    if is_dataclass(kind):
+        return hint(**{key: _parsed(each, value[key]) for key, each in _hints(hint).items() if key in value})
+    if kind is dict:
+        return {_parsed(inner[0], key): _parsed(inner[1], each) for key, each in value.items()}
+    return [_parsed(inner[0], each) for each in value] if kind is list else value

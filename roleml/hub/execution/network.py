@@ -1,0 +1,191 @@
+"""The private network of one run, on a broker that many runs share.
+
+An actor keeps the name that it has in the configuration. At the broker, it is a session of its machine, such
+as ``north.@1f2e3d4c``, so the machine's broker user covers it. Only actors of the run can call it. The names
+of its event exchanges contain a secret, since any broker user may subscribe to an exchange that it can name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Sequence
+
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.hub.common.login import with_option
+from roleml.hub.common.messages import HUB, Assignment
+from roleml.messaging.codec import Body, Codec
+from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
+from roleml.messaging.filters import Filters, Stamps
+from roleml.messaging.transport import (
+    Absence,
+    Presence,
+    Receiver,
+    Stats,
+    Transport,
+    open_transport,
+    wrapped_transports,
+)
+from roleml.shared.executors import shared_pool
+
+_REQUESTS = (Kind.SERVICE, Kind.TASK, Kind.CONTROL)
+
+
+class Network:
+    """The names of a run's actors at the broker.
+
+    ``on_declared(actor, role, event)`` is called with the broker's names before queues or exchanges are made,
+    so that they can be deleted even after a crash. The event is empty for the queues of a role.
+    """
+
+    def __init__(
+        self,
+        broker: str,
+        assignment: Assignment,
+        actors: Iterable[str],
+        on_declared: Callable[[str, str, str], object] = lambda *_: None,
+    ) -> None:
+        self._broker = with_option(broker, "label", f"run {assignment.number} of {assignment.owner}")
+        self._assignment = assignment
+        self.on_declared = on_declared
+        self.suffix = f"-{self._secret('')[:24]}"
+        self._sessions: dict[str, str] = {}
+        #: the name in the run for each name at the broker
+        self.actors: dict[str, str] = {}
+        #: the ids of the tasks that the Conductor of this process has called
+        self.commands: set[str] = set()
+        #: returns the body that leaves this machine in place of that of a message
+        self.censor: Callable[[Envelope, Body], Body] = lambda _, body: body
+        for actor in actors:
+            self.session(actor)
+
+    def session(self, actor: str) -> str:
+        """Return the name of an actor at the broker."""
+        if actor not in self._sessions:
+            session = f"{self._assignment.hosts.get(actor, HUB)}.@{self._secret(actor)[:8]}"
+            self.actors[session], self._sessions[actor] = actor, session
+        return self._sessions[actor]
+
+    def connect(self, placeholder: Transport) -> Transport:
+        """Return the transport to use instead of an actor's own one: see `wrapped_transports`."""
+        with wrapped_transports(lambda transport: transport):
+            inner = open_transport(self._broker, self.session(placeholder.name))
+        at_hub = placeholder.name not in self._assignment.hosts
+        return _RunTransport(placeholder.name, inner, self, at_hub=at_hub)
+
+    def _secret(self, name: str) -> str:
+        return hashlib.sha256(f"{self._assignment.token} {name}".encode()).hexdigest()
+
+
+class _RunTransport(Transport):
+    """A transport that translates names in both directions. It is the receiver of the real transport."""
+
+    def __init__(self, name: str, inner: Transport, network: Network, *, at_hub: bool) -> None:
+        super().__init__(name)
+        self._inner, self._network, self._at_hub = inner, network, at_hub
+        self._receiver: Receiver
+        self.keeps_tasks, self.stop_deadline = inner.keeps_tasks, inner.stop_deadline
+
+    @property
+    def has_broker(self) -> bool:
+        return self._inner.has_broker
+
+    def start(self, receiver: Receiver) -> None:
+        self._receiver = receiver
+        self._inner.start(self)
+
+    def bind(self, endpoint: str, services: Iterable[str], tasks: Iterable[str]) -> None:
+        self._network.on_declared(self._inner.name, endpoint, "")
+        self._inner.bind(endpoint, services, tasks)
+
+    def open(self, endpoint: str) -> None:
+        self._inner.open(endpoint)
+
+    def forgive(self, tasks: Iterable[tuple[str, str]]) -> None:
+        self._inner.forgive([(self._network.session(caller), task) for caller, task in tasks])
+
+    def unbind(self, endpoint: str, *, keep_tasks: bool = False) -> None:
+        self._inner.unbind(endpoint, keep_tasks=keep_tasks)
+
+    def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
+        if self.name == CONDUCTOR:
+            self._network.commands.update(each.id for each in envelopes if each.kind is Kind.TASK)
+        outer = [e._replace(source=self._outer(e.source), target=self._outer(e.target)) for e in envelopes]
+        self._inner.send(outer, self._network.censor(envelopes[0], body) if envelopes else body)
+
+    def offer(self, endpoint: str, channel: str) -> None:
+        self._network.on_declared(self._inner.name, endpoint, channel + self._network.suffix)
+        self._inner.offer(endpoint, channel + self._network.suffix)
+
+    def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
+        channel, body = envelope.channel + self._network.suffix, self._network.censor(envelope, body)
+        self._inner.publish(
+            envelope._replace(source=self._outer(envelope.source), channel=channel), body, stamps
+        )
+
+    def subscribe(self, source: Address, channel: str, filters: Filters = None) -> bool:
+        return self._inner.subscribe(self._outer(source), channel + self._network.suffix, filters)
+
+    def unsubscribe(self, source: Address, channel: str) -> None:
+        self._inner.unsubscribe(self._outer(source), channel + self._network.suffix)
+
+    def watch(self, actor: str) -> None:
+        self._inner.watch(self._network.session(actor))
+
+    def unwatch(self, actor: str) -> None:
+        self._inner.unwatch(self._network.session(actor))
+
+    def announce(self, state: Presence) -> None:
+        self._inner.announce(state)
+
+    def stats(self) -> Stats:
+        return self._inner.stats()
+
+    def stop(self) -> None:
+        self._inner.stop()
+
+    # called by the real transport
+
+    def deliver(self, envelope: Envelope, body: Body) -> None:
+        sender = self._network.actors.get(envelope.source[0])
+        is_command = self._at_hub and sender == CONDUCTOR and envelope.kind is Kind.TASK
+        if sender is None:
+            self._refuse(envelope, "only actors of the same run may call this actor")
+        elif is_command and envelope.id not in self._network.commands:  # the new Conductor repeats it
+            self._refuse(envelope, "the Conductor that called this task has ended")
+        else:
+            self._receiver.deliver(self._inward(envelope), body)
+
+    def returned(self, envelope: Envelope, absence: Absence) -> None:
+        self._receiver.returned(self._inward(envelope), absence)
+
+    def kept(self, envelope: Envelope) -> None:
+        self._receiver.kept(self._inward(envelope))
+
+    def presence(self, actor: str, state: Presence) -> None:
+        if actor in self._network.actors:
+            self._receiver.presence(self._network.actors[actor], state)
+
+    def _refuse(self, request: Envelope, reason: str) -> None:
+        if request.id and request.kind in _REQUESTS:
+            reply = Envelope(
+                Kind.RESULT,
+                request.id,
+                request.target,
+                request.source,
+                request.channel,
+                answer=Answer.FAILURE,
+            )
+            body = Codec().encode(Failure(FailureKind.ABORTED, reason, "", "").parts())
+            shared_pool().submit(lambda: self._inner.send([reply], body))
+
+    def _outer(self, address: Address) -> Address:
+        return self._network.session(address[0]), address[1]
+
+    def _inward(self, envelope: Envelope) -> Envelope:
+        names = self._network.actors
+        source, target = (
+            (names.get(actor, actor), role) for actor, role in (envelope.source, envelope.target)
+        )
+        return envelope._replace(
+            source=source, target=target, channel=envelope.channel.removesuffix(self._network.suffix)
+        )

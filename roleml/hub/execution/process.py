@@ -1,0 +1,286 @@
+"""The process of one run on one machine: ``python -m roleml.hub.execution.process FOLDER``.
+
+It builds its actors as a simulation does, but in the run's `Network`. At the hub, it also records the run,
+and executes the Conductor's commands.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, NoReturn
+
+from roleml.core.actor.actor import Actor
+from roleml.core.actor.native import NATIVE_ROLE_NAME
+from roleml.core.builders.actor import ActorBuilder
+from roleml.core.context import Context
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.hosting.foreground import FAILED, NO_BROKER, describe
+from roleml.hub.common.checksums import PartChecksum
+from roleml.hub.common.messages import HUB
+from roleml.hub.common.submission import RECORDER, SCRIPT_FILE, Submission
+from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.journal import JOURNAL, add_journal
+from roleml.hub.execution.network import Network
+from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
+from roleml.hub.site_rules.budget import Ledger, Payer
+from roleml.hub.site_rules.censor import Censor
+from roleml.hub.site_rules.enforcement import check_rules, floors_for, require_honoured
+from roleml.hub.site_rules.policy import (
+    Allowed,
+    is_trusted,
+    proposal_of,
+    refusal_reason,
+    require_sums,
+    runs_script,
+    with_local_paths,
+)
+from roleml.hub.site_rules.proposal import data_at
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.floors import impose, pay_with
+from roleml.library.secure import KEYS
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.transport import wrapped_transports
+from roleml.shared.importing import guard_names
+from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.units import ago
+
+logger = logging.getLogger("roleml.hub")
+
+#: The time for handlers when a device's run ends, and for devices to start if the server does not wait.
+STOP_S, START_S = 1.0, 10.0
+
+
+class _Builder(ActorBuilder):
+    """A builder of actors that take no further roles, since the machine has not judged those."""
+
+    #: True if all roles must answer only in secure sums
+    only_sums = False
+    #: the settings with the rules that all roles must declare
+    settings = DeviceSettings(min_count=1)
+
+    def _build_roles(self) -> None:
+        classes = {name: role.role_class for name, role in self.roles.items()}
+        if self.only_sums:
+            require_sums(classes)
+        require_honoured(self.settings, classes)
+        super()._build_roles()
+
+    def _create_actor(self, ctx: Context, handshakes: Sequence[str]) -> Actor:
+        return Actor(
+            ctx,
+            allow_pickle=False,
+            checkpoint=self.checkpoint,
+            resume=True,
+            collective=self.artifacts.collective,
+        )
+
+
+class _Process:
+    def __init__(self, folder: Path, job: Job, reporter: Reporter) -> None:
+        self._folder, self._job, self._reporter = folder, job, reporter
+        self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
+        self._study = self._submission.study.with_labels(job.assignment.labelled)
+        self._hosts = job.assignment.hosts
+        self._configs = self._study.configs(self._hosts)
+        self._actors: dict[str, Actor] = {}
+        #: the configurations of this machine's actors, with its own paths
+        self._local: dict[str, dict[str, Any]] = {}
+        self._awaited: set[str] = set()
+        self.censor = Censor()
+        self._workdir, self._only_sums = Path(job.results), False
+        self._network = Network(
+            os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
+        )
+
+    def keep_rules(self) -> None:
+        """Make the rules of a device hold in this process, and censor all texts that it sends."""
+        # this process runs in the folder of its part, from where a relative `folder` leads elsewhere
+        settings = replace(self._job.settings, folder=str(self._folder.parent.parent))
+        digest = self._submission.digest
+        run = proposal_of(settings, self._job.assignment, self._submission)
+        data = data_at(run.own, settings.data)
+        roles = [role for config in self._configs.values() for role in config["roles"]]
+        self.censor = Censor(
+            {JOURNAL, NATIVE_ROLE_NAME, *self._configs, *roles},
+            {path: name if name in settings.data else "data" for name, path in data.items()},
+            self._study.texts,
+            lenient=run.signed and not settings.rules_in_force,
+        )
+        self._network.censor = self.censor.body
+        if settings.rules_in_force:
+            check_rules(settings, run, digest)  # they may have changed since the device accepted the run
+            impose(floors_for(settings, run), self._folder / "floors.json")
+        if run.noise and run.noise.is_own and run.noise.epsilon:
+            total = settings.epsilon.total if settings.epsilon else math.inf
+            limit = run.noise.epsilon if settings.rules_in_force else math.inf
+            pay_with(Payer(Ledger(settings.own_folder), digest, data, limit, run.noise.delta, total))
+        if settings.max_seconds:
+            self._end_after(settings.max_seconds)
+
+    def _end_after(self, seconds: float) -> None:
+        """End the run so long after its first process here has begun."""
+        if not (began := self._folder / "began").exists():
+            began.touch()
+        error = f"its rule 'max_seconds' has ended the run after {ago(seconds)}"
+        end = partial(self._reporter.leave, FAILED, state="failed", error=error)
+        if (left_s := began.stat().st_mtime + seconds - time.time()) <= 0:
+            end()
+        threading.Timer(min(left_s, threading.TIMEOUT_MAX), end).start()
+
+    def load_code(self) -> None:
+        """Unpack the modules of a trusted run. Restrict the names and the relative paths of any other."""
+        settings = self._job.settings
+        if not is_trusted(settings, self._job.assignment.owner, self._submission):
+            guard_names(Allowed(settings.allow))
+            self._only_sums = settings.name != HUB and bool(os.environ.get(KEYS))
+            self._workdir = self._folder / "empty"  # so that it cannot read what it has written
+            self._workdir.mkdir(exist_ok=True)
+            return
+        for name, content in self._study.files.items():
+            file = self._folder / "code" / name
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(content)
+        sys.path.insert(0, str(self._folder / "code"))
+        if settings.script is None and SCRIPT_FILE in self._study.files:
+            script = str(self._folder / "code" / SCRIPT_FILE)
+            self._job = replace(self._job, settings=replace(settings, script=script))
+
+    def take_part(self) -> None:
+        """Serve until a signal."""
+        self._build()
+        ((name, actor),) = self._actors.items()
+        checksum = PartChecksum(self._folder, self._local, self._job.secret)
+        add_journal(actor, checksum)
+        if checksum() and checksum.has_changed:
+            logger.warning("the data differ from those with which this run began")
+            self._reporter.update(data_changed=True)
+        self.censor.names.update(
+            channel for role in actor.roles.values() for channel in (*role.services, *role.tasks)
+        )
+        first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
+        try:
+            self._wait_for([each for each in self._before(name) if each in first])
+            actor.start()
+            self._reporter.update(state="running")
+            actor.wait()
+        finally:
+            actor.stop(STOP_S)
+
+    def lead(self) -> None:
+        """Execute the commands, and write the folder of the run."""
+        from roleml.hub.execution.server import Server
+
+        is_stopped = (self._folder / STOPPED).exists()  # then no check-in has judged the run lately
+        if is_stopped and (
+            reason := refusal_reason(self._job.settings, self._job.assignment, self._submission)
+        ):
+            raise ValueError(reason)
+        with Server(self._study, self._job, self._folder / "code") as server:
+            self._configs |= server.saving_model({name: self._configs[name] for name in self._own()})
+            self._build()
+            server.begin(self._actors, self._local)
+            if is_stopped:
+                raise Interruption(END)
+            with wrapped_transports(self._network.connect):
+                recording = server.record(self._reporter.on_progress)
+            for name, actor in self._actors.items():
+                self._wait_for(self._before(name))
+                actor.start()
+            self._wait_for(self._configs)
+            self._reporter.update(state="running")
+            server.conduct(recording, self._configs)
+
+    def _build(self) -> None:
+        settings, results = self._job.settings, self._job.results
+        own = {
+            "workdir": self._workdir,
+            "src": self._folder / "code",
+            "checkpoint": self._folder,
+            "log_console_level": "WARNING",
+        }
+        for name in self._own():
+            config = self._configs[name]
+            if settings.script and runs_script(config):  # it may have relative paths
+                own["workdir"] = Path(settings.script).parent
+            self._local[name] = with_local_paths(config, settings, self._study, results)
+            builder = _Builder()
+            builder.only_sums, builder.settings = self._only_sums, settings
+            builder.load_config({**self._local[name], **own})
+            with wrapped_transports(self._network.connect):
+                self._actors[name] = builder.build()
+            self._reporter.actors.append(self._actors[name])
+
+    def _own(self) -> list[str]:
+        """Return the names of this machine's actors."""
+        return [name for name in self._configs if self._hosts.get(name, HUB) == self._job.settings.name]
+
+    def _before(self, name: str) -> list[str]:
+        names = list(self._configs)
+        return names[: names.index(name)]
+
+    def _wait_for(self, names: Collection[str]) -> None:
+        """Wait until the roles of these actors have started."""
+        asker, missing = next(iter(self._actors.values())), set(names) - self._actors.keys() - self._awaited
+        end_s, pause_s = math.inf if self._job.assignment.waits else time.monotonic() + START_S, 0.1
+        self._awaited |= missing
+        while missing and time.monotonic() < end_s:
+            missing = {
+                name
+                for name, report in asker.reports_of(missing).items()
+                if not self._has_started(name, report)
+            }
+            time.sleep(pause_s if missing else 0)
+            pause_s = min(1.2 * pause_s, 5.0)
+
+    def _declared(self, actor: str, role: str, event: str) -> None:
+        with (self._folder / DECLARED).open("a", encoding="utf-8") as file:
+            file.write(f"{actor} {role} {event}\n")
+
+    def _has_started(self, name: str, report: Any) -> bool:
+        roles = report["roles"] if isinstance(report, dict) else {}
+        return all(
+            role in roles and roles[role]["status"] in ("READY", "PAUSED")
+            for role in self._configs[name]["roles"]
+        )
+
+
+def main(folder: Path) -> NoReturn:
+    job = Job.read(folder)
+    reporter = Reporter(os.dup(1), job.settings.memory_mb)
+    os.dup2(2, 1)  # roles may print
+    reporter.start()
+    leads = job.settings.name == HUB
+    # SIGTERM kills a server: in a clean stop, its Conductor would cancel the run.
+    with StopSignals(lambda _: None, [END] if leads else [END, signal.SIGTERM]):
+        censor = Censor()
+        try:
+            process = _Process(folder, job, reporter)
+            if not leads:
+                process.keep_rules()
+                censor = process.censor
+            process.load_code()
+            (process.lead if leads else process.take_part)()
+        except Interruption as interruption:
+            reporter.leave(interruption.exit_code)
+        except MsgConnectionError as error:
+            logger.warning("%s", error)
+            reporter.leave(NO_BROKER)
+        except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
+            reporter.leave(
+                FAILED, state="failed", error=describe(error) if leads else censor.error(describe(error))
+            )
+        reporter.leave(0, state="finished")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -1,0 +1,189 @@
+"""The server's side of a submitted run: its commands, and its folder, which is like that of any other run."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from roleml.core.actor.actor import Actor, require_written, unwritten
+from roleml.core.actor.log_forwarding import BATCH_EVERY_S
+from roleml.core.logs import logged_warnings
+from roleml.core.role.base import Role
+from roleml.experiments.commands import conduct, conductor_of
+from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.lifecycle import end_run, open_run
+from roleml.experiments.outcome import Outcome, total_in
+from roleml.experiments.saved_model import save_predictor, saved_in
+from roleml.experiments.unfinished import check_finished
+from roleml.hub.common.checksums import changed_data_warning, site_checksum
+from roleml.hub.common.messages import HUB
+from roleml.hub.common.submission import RECORDER, Study
+from roleml.hub.execution.journal import data_checksums, last_entries
+from roleml.hub.execution.supervisor import Job
+from roleml.library.analytics.server import TableServer
+from roleml.library.architectures.hierarchy import EdgeAggregator
+from roleml.library.recorder.logs import LOGS
+from roleml.library.recorder.progress import OnProgress
+from roleml.library.recorder.recording import Recording
+from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.stopping import leave_best_so_far
+from roleml.runs.folder import RUN
+from roleml.runs.place import AT_HUB, SITE_CHECKSUMS
+from roleml.runs.run import BEST_SO_FAR, Run
+from roleml.runs.settings import replaced
+from roleml.shared.collections.nested import value_at
+
+STOP_S = 15.0
+#: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
+#: that no longer waits for all devices takes the second time.
+RECORDER_S, HURRIED_S = 60.0, 5.0
+#: The time for the last lines of the logs, which actors send in batches.
+LAST_LOGS_S = 1.2 * BATCH_EVERY_S
+#: the key in the details of a run for the sites whose data have changed during it
+_CHANGED = "changed_data"
+#: the roles whose rounds can wait for devices
+_WAITING = (BaseCoordinator, EdgeAggregator)
+
+
+class Server(ExitStack):
+    """A context that begins or continues the `Run`. However it ends, the actors stop first."""
+
+    def __init__(self, study: Study, job: Job, code: Path) -> None:
+        super().__init__()
+        self._study, self._assignment, self._folder = study, job.assignment, Path(job.results)
+        self._experiment = study.experiment(job.assignment.hosts, code)
+        self._actors: Mapping[str, Actor] = {}
+        self._secret = job.secret
+        self._judged: Experiment
+        self._run: Run
+        self._outcome: Outcome | None = None
+
+    def saving_model(self, configs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the configurations of the hub's actors, in which the first element `model` is saved."""
+        for name, config in configs.items():
+            for role, spec in config["roles"].items():
+                if (model := value_at(spec, "impl", "model")) is not None:
+                    if not value_at(model, "serializer_destination"):
+                        model = saved_in(self._folder, model)
+                    return dict(replaced(configs, (name, "roles", role, "impl", "model"), model))
+        return dict(configs)
+
+    def begin(self, actors: Mapping[str, Actor], configs: Mapping[str, Any]) -> None:
+        """Take over the actors of this process, which are built from `configs` but not started."""
+        study, assignment = self._study, self._assignment
+        # The hub has judged only the roles of its own actors, so the lifecycle gets no other paths or names.
+        roles = {name: config["roles"] for name, config in configs.items()}
+        own = {"roles": roles, "experiment": {"seed": self._experiment.seed}}
+        self._judged = replace(self._experiment, short=study.short).with_config(own)
+        run = open_run(
+            self._judged,
+            self._folder,
+            study.settings,
+            self._experiment.config,
+            partial(self._add_details, configs),
+            continues=(self._folder / RUN).exists(),
+            modules={name: study.files[file] for name, file in study.used.items()} or None,
+        )
+        self._run, self._actors = self.enter_context(run), actors
+        (self._folder / LOGS).touch()  # even if no line of a log arrives
+        self.push(self._store_outcome)
+        for actor in reversed(list(actors.values())):
+            self.callback(actor.stop, STOP_S)
+        self.push(self._end_early)
+        conductor_of(actors[CONDUCTOR])
+        for role in (role for actor in actors.values() for role in actor.roles.values()):
+            if not assignment.waits and isinstance(role, _WAITING) and role.wait_for_lost is None:
+                role.wait_for_lost = False
+            if isinstance(role, TableServer):
+                role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
+
+    def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
+        assignment = self._assignment
+        run.name, run.command = self._study.name, f"roleml submit {self._experiment.path.name}"
+        run.details.pop(BEST_SO_FAR, None)
+        run.details[AT_HUB] = {
+            "number": assignment.number,
+            "owner": assignment.owner,
+            "devices": assignment.hosts,
+        }
+        if (checksum := site_checksum(configs, self._secret)) is not None:
+            _record_checksums(run, {HUB: checksum})
+
+    def record(self, on_progress: OnProgress) -> Recording:
+        return self.enter_context(
+            Recording("embedded://", self._folder, name=RECORDER, on_progress=on_progress)
+        )
+
+    def conduct(self, recording: Recording, configs: Mapping[str, Any]) -> None:
+        """Execute the commands, once all actors have started."""
+        roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
+        conductor = conductor_of(self._actors[CONDUCTOR])
+        timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
+        recording.follow(configs, timeout_s)
+        recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
+        self._ask_for_checksums(conductor, recording.actor.reports_of(self._assignment.hosts))
+        outcome = conduct(self._experiment, conductor, roles)
+        time.sleep(LAST_LOGS_S)
+        recording.finish(timeout_s)
+        answers = recording.actor.reports_of(configs)
+        needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
+        check_finished({name: each for name, each in answers.items() if name in needed})
+        self._ask_for_checksums(conductor, answers)
+        sent, warnings = total_in(answers), logged_warnings.texts()
+        if changed := self._run.details.get(_CHANGED):
+            warnings.append(changed_data_warning(changed))
+        if not self._assignment.waits:
+            warnings.append("some rounds went on without devices that had failed or were away")
+        if missing := sorted(set(self._study.actors) - configs.keys()):
+            warnings.append(f"there was no device for {', '.join(missing)}")
+        self._outcome = replace(
+            outcome,
+            actors=len(configs),
+            messages_sent=sent.messages,
+            bytes_sent=sent.nbytes,
+            warnings=warnings,
+        )
+
+    def _store_outcome(self, error: object, *_: object) -> None:
+        """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""
+        if error is None and self._outcome is not None:
+            require_written(text for actor in self._actors.values() for text in unwritten(actor))
+            end_run(self._judged, self._run, self._outcome, self._study.predictor)
+        elif BEST_SO_FAR in self._run.details and self._study.predictor is not None:
+            save_predictor(self._judged, self._folder, self._study.predictor)
+
+    def _ask_for_checksums(self, asker: Role, reports: Mapping[str, Any]) -> None:
+        """Record the checksums of the devices that have answered with a report."""
+        hosts = self._assignment.hosts
+        found = data_checksums(asker, [name for name in hosts if isinstance(reports.get(name), dict)])
+        _record_checksums(self._run, {hosts[name]: checksum for name, checksum in found.items()})
+        self._run.save()
+
+    def _end_early(self, _: object, error: object, *__: object) -> None:
+        """If the run is stopped, end the roles that would wait for its devices, and keep the best model."""
+        if not isinstance(error, KeyboardInterrupt):
+            return
+        for actor in self._actors.values():
+            with suppress(RuntimeError):  # it has started already, unless it still waited for devices
+                actor.start()
+            busy = [role for role, handlers in reversed(actor.report()["running"].items()) if handlers]
+            for name in busy:
+                actor.cancel_tasks_of(name)
+            for role in actor.roles.values():
+                with actor.ctx.activate():
+                    if isinstance(result := leave_best_so_far(role), dict):
+                        self._run.result, self._run.details[BEST_SO_FAR] = result, True
+            for name in busy:
+                actor.discard_role(name)
+
+
+def _record_checksums(run: Run, found: Mapping[str, str]) -> None:
+    """Keep the first checksum of each site, and the names of the sites that have another one later."""
+    first = run.details[SITE_CHECKSUMS] = {**found, **run.details.get(SITE_CHECKSUMS, {})}
+    if changed := {site for site, checksum in found.items() if checksum != first[site]}:
+        run.details[_CHANGED] = sorted({*changed, *run.details.get(_CHANGED, ())})

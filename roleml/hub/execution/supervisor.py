@@ -1,0 +1,315 @@
+"""The parts of runs on one machine: a folder and a process for each.
+
+A process can be killed at any moment, since the next one continues from the checkpoints in the folder.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import json
+import logging
+import os
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+
+from roleml.hosting.foreground import NO_BROKER, describe
+from roleml.hub.common.checksums import machine_secret
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
+from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.runs.run import Run
+from roleml.shared.children import Child, Children, signal_name
+from roleml.shared.printable import printable
+from roleml.shared.system_errors import explain
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+#: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
+JOB, SUBMISSION, DECLARED = "job.json", "submission", "declared.txt"
+#: A server that finds this file only saves the best model so far.
+STOPPED = "stopped"
+#: The variable with the broker's URL, which may have a password.
+BROKER = "ROLEML_RUN_BROKER"
+#: The signal for the end of a run. After SIGTERM, the run continues in another process.
+END = signal.SIGUSR1
+#: The time for a process to end before it is killed. A server saves its model first.
+STOP_S, SERVER_STOP_S = 2.0, 20.0
+#: A part fails if this many processes in a row die within the first time. The second time is between them.
+MOST_CRASHES, STABLE_S, RESTART_S = 5, 600.0, 1.0
+#: A process reports each second. Beyond this time, its silence counts as idle.
+SILENT_S = 5.0
+#: While a process runs, the record gets its bytes after this time, if they have grown by this share.
+COUNT_S, COUNT_SHARE = 10.0, 0.1
+
+
+@dataclass(frozen=True)
+class Job:
+    """The input of a part's process."""
+
+    assignment: Assignment
+    settings: DeviceSettings
+    #: the folder for its files, which remains after the run
+    results: str
+    #: the machine's secret for checksums of its data: see `site_checksum`
+    secret: str = ""
+
+    @staticmethod
+    def read(folder: Path) -> Job:
+        """Return the job in the folder of a part. Raises CommandError if it has a later format."""
+        file = folder / JOB
+        return from_mapping(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
+
+
+@dataclass
+class _Part:
+    assignment: Assignment
+    child: Child | None = None
+    activity: Activity = field(default_factory=Activity)
+    began_s: float = 0.0
+    heard_s: float = 0.0
+    start_at_s: float = 0.0
+    kill_at_s: float | None = None
+    crashes: int = 0
+    unread: bytes = b""
+    #: the rules with which its process has begun
+    rules: dict[str, object] = field(default_factory=dict)
+    #: the bytes of the current process that are in the record, and the time of that line
+    counted: int = 0
+    counted_s: float = 0.0
+
+    def hear(self, data: bytes) -> None:
+        *lines, self.unread = (self.unread + data).split(b"\n")
+        if lines:
+            self.activity, self.heard_s = from_mapping(Activity, json.loads(lines[-1])), time.monotonic()
+
+    def show(self, data: bytes) -> None:
+        for line in data.decode(errors="replace").splitlines():
+            logger.info("run %d | %s", self.assignment.number, printable(line))
+
+    def kill(self) -> None:
+        """Kill the process, and those that it has started."""
+        if self.child is not None:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.child.pid, signal.SIGKILL)
+
+
+class Supervisor:
+    """The supervisor of a machine's parts. One thread calls `tend` regularly; any may call the rest."""
+
+    def __init__(
+        self,
+        name: str,
+        broker: str,
+        folder: Path,
+        settings: Callable[[], DeviceSettings],
+        fault: Callable[[], str] = str,
+        *,
+        record: SiteRecord | None = None,
+    ) -> None:
+        """``fault`` returns a text while the settings are not to be relied on. The machine then pauses."""
+        self._fault, self._record = fault, record
+        self._name, self._broker, self._folder, self._settings = name, broker, folder, settings
+        self._children = Children()
+        self._parts: dict[str, _Part] = {}
+        #: None until the hub has answered
+        self._wanted: dict[str, tuple[Assignment, bytes]] | None = None
+        self._tidy_at_s = 0.0
+
+    def require_known_formats(self) -> None:
+        """Raise CommandError if the record or a part has a later format. Call this before `tend`.
+
+        Otherwise, `tend` would replace or delete the files of such a part.
+        """
+        for folder in self._folder.glob("parts/*"):
+            with contextlib.suppress(OSError, ValueError, TypeError):  # a damaged job is written again
+                Job.read(folder)
+        if self._record is not None:
+            with contextlib.suppress(OSError):  # the device refuses each run, and says why
+                self._record.lines()
+
+    def want(self, runs: Sequence[tuple[Assignment, bytes]]) -> None:
+        """Set the runs to work for, each with its submission. All other parts end."""
+        self._wanted = {assignment.token: (assignment, packed) for assignment, packed in runs}
+
+    def activities(self) -> dict[str, Activity]:
+        found = {}
+        for token, part in list(self._parts.items()):
+            activity, silent_s = part.activity, time.monotonic() - part.heard_s
+            if part.child is not None and activity.state == "failed":  # `_ended` decides
+                activity = replace(activity, state="running", error="")
+            elif activity.state == "running" and silent_s > SILENT_S:
+                activity = replace(activity, idle_s=activity.idle_s + silent_s)
+            found[token] = activity
+        return found
+
+    def paused(self) -> str:
+        """Return the reason why this machine does not work now, or an empty text."""
+        if fault := self._fault():
+            return fault
+        settings = self._settings()
+        if not settings.is_free(datetime.datetime.now()):
+            return f"it works {', '.join(settings.hours)}"
+        try:
+            is_full = shutil.disk_usage(self._folder).free < settings.min_free_mb * 1e6
+        except OSError as error:
+            return explain(error)
+        return f"its disk has less than {settings.min_free_mb} MB free" if is_full else ""
+
+    def tend(self) -> None:
+        """Stop, start and remove what differs from the wanted parts."""
+        wanted, paused, now = self._wanted, self.paused(), time.monotonic()
+        if wanted is None:
+            return
+        wanted = {token: each for token, each in wanted.items() if not self._is_stopped(each[0])}
+        for token, part in list(self._parts.items()):
+            has_grown = part.activity.nbytes > (1 + COUNT_SHARE) * part.counted
+            if part.child is not None and has_grown and now > part.counted_s + COUNT_S:
+                self._count(part, part.activity.nbytes)
+            if part.child is None:
+                if token not in wanted:
+                    del self._parts[token]
+                    logger.info("run %d has ended here", part.assignment.number)
+            elif part.child.exit_code is not None:
+                self._ended(part, part.child.exit_code, now)
+            elif part.kill_at_s is not None:
+                if now > part.kill_at_s:
+                    part.kill()
+            elif token not in wanted or paused or self._is_outdated(part, wanted[token][0]):
+                part.child.send_signal(signal.SIGTERM if token in wanted else END)
+                part.kill_at_s = now + (SERVER_STOP_S if self._name == HUB else STOP_S)
+        if not paused and self._parts.keys() <= wanted.keys():  # the last run has left
+            for token, (assignment, packed) in list(wanted.items()):
+                if token in self._parts or len(self._parts) < self._settings().max_runs:
+                    part = self._parts.setdefault(token, _Part(assignment))
+                    if part.child is None and part.activity.state == "starting" and now >= part.start_at_s:
+                        part.assignment = assignment
+                        self._start(part, packed)
+        if now >= self._tidy_at_s:
+            self._tidy({*wanted, *self._parts})
+
+    def close(self) -> None:
+        """End all processes. Their runs continue after the next start."""
+        self._children.stop(STOP_S)
+        for part in self._parts.values():
+            part.kill()
+            if part.child is not None:
+                self._count(part, part.activity.nbytes)
+
+    def _is_outdated(self, part: _Part, run: Assignment) -> bool:
+        """Tell whether a process has begun with another assignment, or with other rules."""
+        return run != part.assignment or part.rules != self._settings().rules_in_force
+
+    def _is_stopped(self, run: Assignment) -> bool:
+        """Tell whether the owner has stopped a run. That takes effect even while the hub is offline."""
+        try:
+            return self._record is not None and self._record.is_stopped(run)
+        except OSError:  # the device refuses the run at its next check-in
+            return False
+        except CommandError:  # a line of a later format may be the owner's order to stop
+            return True
+
+    def _count(self, part: _Part, nbytes: int, error: str = "") -> None:
+        """Record the bytes that the part's process has sent in all, and its error if it has failed."""
+        try:
+            if self._record is not None:
+                self._record.count(part.assignment, max(0, nbytes - part.counted), error)
+        except (OSError, CommandError) as fault:
+            logger.warning("the record lacks bytes of run %d: %s", part.assignment.number, describe(fault))
+        else:
+            part.counted = nbytes
+        part.counted_s = time.monotonic()
+
+    def _start(self, part: _Part, packed: bytes) -> None:
+        run, settings = part.assignment, replace(self._settings(), broker=None, password=None)
+        folder, results = self._folder / "parts" / run.token, self._folder / "runs" / str(run.number)
+        environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: self._broker}
+        environment.pop("ROLEML_BROKER", None)
+        if keys := str(self._folder / OWN_KEYS) if settings.sites else environment.get("ROLEML_KEYS"):
+            environment["ROLEML_KEYS"] = os.path.abspath(keys)
+        if settings.threads:
+            environment |= {
+                f"{each}_NUM_THREADS": str(settings.threads) for each in ("OMP", "OPENBLAS", "MKL")
+            }
+        part.rules = settings.rules_in_force
+        part.began_s, part.unread, part.counted = time.monotonic(), b"", 0
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            results.mkdir(parents=True, exist_ok=True)
+            (folder / SUBMISSION).write_bytes(packed)
+            job = Job(run, settings, str(results), machine_secret(self._folder))
+            (folder / JOB).write_text(json.dumps(asdict(job)), encoding="utf-8")
+            part.child = self._children.run(
+                f"run {run.number}",
+                [sys.executable, "-m", "roleml.hub.execution.process", str(folder)],
+                output=(part.hear, part.show),
+                environment=environment,
+                folder=str(folder),
+            )
+        except OSError as error:
+            part.activity = Activity("failed", explain(error))
+            self._count(part, 0, part.activity.error)
+        else:
+            logger.info("run %d of %s has the process %d", run.number, run.owner, part.child.pid)
+
+    def _ended(self, part: _Part, code: int, now: float) -> None:
+        """Decide whether a process gets a successor. A full disk or a lost broker is not the run's fault."""
+        part.kill()
+        nbytes = part.activity.nbytes
+        excused, state = part.kill_at_s is not None or code == NO_BROKER or self.paused(), part.activity.state
+        if state != "finished" and (excused or state != "failed"):
+            part.crashes = (part.crashes if now - part.began_s < STABLE_S else 0) + (not excused)
+            part.activity = Activity(position=part.activity.position, metrics=part.activity.metrics)
+            if part.crashes >= MOST_CRASHES:
+                how = signal_name(code) if code < 0 else f"exit code {code}"
+                part.activity = Activity("failed", f"its process died {MOST_CRASHES} times ({how})")
+        self._count(part, nbytes, part.activity.error)
+        part.child, part.kill_at_s, part.start_at_s = None, None, now + RESTART_S
+
+    def _wind_up(self, folder: Path) -> bool:
+        """Start a last server for a run that has ended without one, as while the hub was offline."""
+        if (folder / STOPPED).exists():
+            return False
+        try:
+            job = Job.read(folder)
+            has_ended = Run.read(Path(job.results)).ended is not None
+        except (FileNotFoundError, TypeError, ValueError, CommandError):  # it has never begun
+            return False
+        run, wanted = job.assignment, (self._wanted or {}).values()
+        if has_ended or any(each.number == run.number for each, _ in wanted):
+            return False
+        (folder / STOPPED).touch()
+        part = self._parts[run.token] = _Part(run, kill_at_s=time.monotonic() + 3 * SERVER_STOP_S)
+        self._start(part, (folder / SUBMISSION).read_bytes())
+        return True
+
+    def _tidy(self, kept: set[str]) -> None:
+        """Delete the queues, checkpoints and code of ended runs, also those from an earlier process."""
+        try:
+            for folder in [each for each in self._folder.glob("parts/*") if each.name not in kept]:
+                if self._name == HUB and self._wind_up(folder):
+                    continue
+                file, roles, events = folder / DECLARED, dict[str, set[str]](), set()
+                for line in file.read_text(encoding="utf-8").split("\n")[:-1] if file.exists() else ():
+                    actor, role, event = line.split(" ", 2)
+                    roles.setdefault(actor, set()).add(role)
+                    events |= {((actor, role), event)} if event else set()
+                delete_actors(BrokerURL.parse(self._broker, self._name), roles, events)
+                shutil.rmtree(folder)
+        except (OSError, ValueError, MsgConnectionError) as error:
+            logger.warning("an ended run cannot be removed yet: %s", error)
+            self._tidy_at_s = time.monotonic() + 60
+
+
+#: a released name of `Supervisor`
+Parts = Supervisor

@@ -1,0 +1,1 @@
+"""The code that enforces a site's rules."""

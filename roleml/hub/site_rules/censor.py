@@ -1,0 +1,263 @@
+"""The censor for all errors, warnings and logs that leave a device.
+
+Nobody can list all messages that may quote a cell, since any library can raise one. So the censor lists what
+may leave: the phrases in RoleML's own source, and public names such as those of columns and roles. It
+replaces everything else.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import fields, replace
+from pathlib import Path
+from types import CodeType
+from typing import Any
+
+from roleml.core.actor.native import NATIVE_ROLE_NAME
+from roleml.core.role.types import Message
+from roleml.hub.common.messages import CheckIn
+from roleml.library.data.options import DataOptions
+from roleml.library.floors import headings
+from roleml.messaging.codec import Body, Codec
+from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
+
+HIDDEN = "…"
+#: The packages whose messages may have cells, or numbers that describe single rows.
+_READING = tuple(
+    f"roleml.library.{name}."
+    for name in ("data", "analytics", "statistics", "trees", "models", "prediction", "script_clients")
+)
+#: Words of advice that also stand alone in quotes.
+_KINDS = ("number", "date", "category", "text", "train", "validation", "test")
+_PLACEHOLDER = re.compile(r"%[-.\d]*[sdrfg]|\{\w*\}")
+_QUOTED = re.compile(r"""'((?:\\.|[^'\\])*)'|"((?:\\.|[^"\\])*)\"""")
+_WORD = re.compile(r"""[^\s,;:()\[\]{}'"=?!]*[^\s,;:()\[\]{}'"=?!.]""")
+_NUMBER = re.compile(r"-?\d[\d.]*(e[-+]?\d+)?%?")
+_PATH = re.compile(r"(?<![\w.:/…])(?:/[^\s/'\",;:()]+)+/([^\s/'\",;:()]*)")
+_RUN_OF_HIDDEN = re.compile(rf"{HIDDEN}(?:[^\w{HIDDEN}]*{HIDDEN})+")
+#: A longer text is cut, since it can only be a dump of values.
+MOST_CHARACTERS = 4000
+#: Phrases are indexed by so many first characters.
+_KEY = 2
+
+
+def without_paths(text: str) -> str:
+    """Return a text with only the last part of each absolute path."""
+    return _PATH.sub(rf"{HIDDEN}/\1", text)
+
+
+def public_check_in(told: CheckIn, folder: Path) -> CheckIn:
+    """Return the state of a device without local paths. The device's own process reads no cells."""
+
+    def public(text: str) -> str:
+        return without_paths(text.replace(str(folder), HIDDEN))  # its name may have spaces
+
+    return replace(
+        told,
+        paused=public(told.paused),
+        verdicts={token: public(text) for token, text in told.verdicts.items()},
+        parts={token: replace(each, error=public(each.error)) for token, each in told.parts.items()},
+    )
+
+
+class _Phrases:
+    """The texts in the source of RoleML. Hold `lock` to use them."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self._modules: set[str] = set()
+        #: for each phrase, whether the modules that have it read cells
+        self._phrases: dict[str, dict[str, set[bool]]] = {}
+        #: the texts in the source that are one word, such as the names of metrics
+        self.words: set[str] = set()
+
+    def at(self, text: str, at: int) -> tuple[str, set[bool]]:
+        """Return the longest phrase at a position, or an empty one. A single word needs spaces around it."""
+        before = text[at - 1 : at] or " "
+
+        def fits(phrase: str) -> bool:
+            after = text[at + len(phrase) : at + len(phrase) + 1] or " "
+            if " " not in phrase:
+                return (before.isspace() or not phrase[0].isalnum()) and (
+                    after in " ;" or not phrase[-1].isalnum()
+                )
+            return not (before + phrase[0]).isalnum() and not (phrase[-1] + after).isalnum()
+
+        known = self._phrases.get(text[at : at + _KEY], {})
+        phrase = max(
+            (each for each in known if text.startswith(each, at) and fits(each)), key=len, default=""
+        )
+        return phrase, known.get(phrase, set())
+
+    def update(self) -> None:
+        """Learn the texts in the source of the modules that were imported since the last time."""
+        for name in sys.modules.copy().keys() - self._modules:
+            self._modules.add(name)
+            is_own = name.startswith("roleml.") or name == "__main__"
+            spec = getattr(sys.modules.get(name), "__spec__", None) if is_own else None
+            if spec is not None and hasattr(spec.loader, "get_code"):  # also in a zip, or without sources
+                for constant in _texts_in(spec.loader.get_code(spec.name)):
+                    for text in _PLACEHOLDER.split(constant):
+                        self._learn(text, reads=spec.name.startswith(_READING))
+
+    def _learn(self, text: str, *, reads: bool) -> None:
+        if not re.search("[A-Za-z]", text):
+            return
+        if " " not in text:
+            self.words.add(text)
+        elif len(phrase := text.strip().lstrip(":;, ")) >= _KEY:
+            self._phrases.setdefault(phrase[:_KEY], {}).setdefault(phrase, set()).add(reads)
+
+
+_phrases = _Phrases()
+
+
+class Censor:
+    """The censor of one run's process. Any thread may use it.
+
+    Args:
+        names: the names of the run's actors and roles.
+        data: the run's name for each local path.
+        submitted: the texts in the run's configuration. The submitter may have listed guesses of cells
+            there, so they only pass in messages that cannot quote a cell.
+        lenient: let all pass except paths and the messages about data. This is for signed code.
+    """
+
+    def __init__(
+        self,
+        names: Iterable[str] = (),
+        data: Mapping[str, str] | None = None,
+        submitted: Iterable[str] = (),
+        *,
+        lenient: bool = False,
+    ) -> None:
+        #: the names that are public; the process adds the channels of its roles
+        self.names = {*names, *_KINDS, *(each.name for each in fields(DataOptions))}
+        self._submitted, self._lenient = set(submitted), lenient
+        self._data = {key: name for path, name in (data or {}).items() for key in (path, Path(path).name)}
+        self._codec = Codec(usual=Message)
+
+    def body(self, envelope: Envelope, body: Body) -> Body:
+        """Return the body of an outgoing message, with its texts censored."""
+        is_native = envelope.source[1] == NATIVE_ROLE_NAME
+        if envelope.answer is Answer.FAILURE:
+            failure = Failure.of_parts(self._codec.decode(body))
+            traceback = without_paths(failure.traceback) if self._passes(failure.traceback) else ""
+            value: Any = replace(failure, text=self.error(failure.text), traceback=traceback).parts()
+        elif is_native and envelope.kind is Kind.EVENT and envelope.channel == "log":
+            value = self._codec.decode(body)
+            for record in value.args["records"]:
+                record["text"] = self._logged(record["text"])
+        elif is_native and envelope.kind is Kind.RESULT and envelope.channel == "get-warnings":
+            value = list(map(self._logged, self._codec.decode(body)))
+        elif envelope.kind is Kind.RESULT and envelope.source[1] == "":  # the answer of a control
+            value = self._report(self._codec.decode(body))
+        else:
+            return body
+        return self._codec.encode(value)
+
+    def error(self, text: str) -> str:
+        """Return the public form of an error. If that lacks something, print all for the owner's log."""
+        if (public := self.text(text)) == text:
+            return text
+        sys.stderr.write(f"not sent in full: {text}\n")  # a logger would send it
+        return f"{public} (the device's own log has the rest)" if HIDDEN in public else public
+
+    def text(self, text: str) -> str:
+        """Return a text without cells and local paths."""
+        for path in sorted((key for key in self._data if "/" in key), key=len, reverse=True):
+            text = re.sub(rf"{re.escape(path)}(?![\w.])", Path(path).name.replace("\\", r"\\"), text)
+        if self._passes(text):
+            return without_paths(text)
+        with _phrases.lock:
+            _phrases.update()
+            return _RUN_OF_HIDDEN.sub(HIDDEN, "".join(self._pieces(text[:MOST_CHARACTERS])))
+
+    def _logged(self, text: str) -> str:
+        """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
+        message, has_traceback, _ = text.partition("\nTraceback (most recent call last):")
+        if not has_traceback or self._passes(text):
+            return self.text(text)
+        return f"{self.text(message)} (the device's own log has the rest)"
+
+    def _report(self, report: Any) -> Any:
+        if isinstance(report, dict) and "last_failure" in report:
+            if failure := report["last_failure"]:
+                failure["text"] = self.text(failure["text"])
+            for run in (role["run"] for role in report["roles"].values() if "run" in role):
+                run["error"] = run["error"] and self.text(run["error"])
+        return report
+
+    def _passes(self, text: str) -> bool:
+        """Tell whether a text is from signed code, and not from the library's readers of data."""
+        if not self._lenient:
+            return False
+        with _phrases.lock:
+            _phrases.update()
+            found = (_phrases.at(text, each.start()) for each in re.finditer(r"(?<!\w)\S", text))
+            return not any(readers == {True} and phrase.count(" ") > 1 for phrase, readers in found)
+
+    def _pieces(self, text: str) -> Iterator[str]:
+        """Yield the public form of a text, piece by piece.
+
+        Numbers only pass after a phrase of a module that reads no cells, and until the first doubt.
+        """
+        at, is_blind, in_doubt = 0, False, False
+        while at < len(text):
+            phrase, readers = _phrases.at(text, at)
+            quoted = None if text[at - 1 : at].isalnum() else _QUOTED.match(text, at)
+            found = quoted or _WORD.match(text, at)
+            if phrase and (" " in phrase or found is None or len(phrase) >= len(found[0])):
+                if " " in phrase or not at:
+                    in_doubt |= readers == {True}
+                    is_blind |= readers == {False}
+                yield phrase
+                at += len(phrase)
+                continue
+            if found is None:  # a space, or punctuation
+                yield text[at]
+                at += 1
+                continue
+            word = found[0][1:-1] if quoted else found[0]
+            if _is_exception(word):
+                is_blind, public = False, word
+            else:
+                predicate, its_readers = _phrases.at(text, found.end() + 1)
+                is_subject = not in_doubt and its_readers == {False} and predicate.count(" ") > 2
+                is_name = is_subject or text[:at].endswith(("column ", "columns "))
+                public = self._public(word, is_blind=is_blind and not in_doubt, is_name=is_name)
+            in_doubt |= public == HIDDEN
+            yield f"'{public}'" if quoted else public
+            at = found.end()
+
+    def _public(self, word: str, *, is_blind: bool, is_name: bool) -> str:
+        if word in self._data:
+            return self._data[word]
+        if word in headings or all(each in self.names for each in re.split(r"[./]", word)):
+            return word
+        if (is_blind or is_name) and word in self._submitted:
+            return word
+        is_plain = _NUMBER.fullmatch(word) or word in _phrases.words
+        return word if is_blind and is_plain else HIDDEN
+
+
+def _texts_in(value: Any) -> Iterator[str]:
+    """Yield the constant texts in compiled code, without the long docstrings."""
+    if isinstance(value, str) and "\n    " not in value:
+        yield value
+    elif isinstance(value, CodeType | tuple | frozenset):
+        for each in value.co_consts if isinstance(value, CodeType) else value:
+            yield from _texts_in(each)
+
+
+def _is_exception(word: str) -> bool:
+    """Tell whether a word is the name of a class of exceptions or warnings."""
+    classes: list[type] = [BaseException] if word.endswith(("Error", "Exception", "Warning")) else []
+    while classes:
+        if (cls := classes.pop()).__name__ == word:
+            return True
+        classes += type.__subclasses__(cls)
+    return False

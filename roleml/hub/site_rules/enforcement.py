@@ -1,0 +1,307 @@
+"""A site's rules, applied to a run: the check of its configuration, and the floors for its process."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
+from itertools import permutations
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger
+from roleml.hub.site_rules.proposal import (
+    SOURCES,
+    Proposal,
+    columns_in,
+    data_at,
+    is_class,
+    is_named,
+    options_of,
+    readings_in,
+)
+from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.floors import Floors
+from roleml.shared.collections.nested import value_at
+from roleml.shared.units import ago
+
+#: Noise with at most this epsilon and delta protects rows better than `min_count` does.
+STRONG_EPSILON, STRONG_DELTA = 10.0, 1e-3
+#: the servers that hide small groups, and their option that has `min_count`
+_HIDING = {
+    "statistics-server": ("statistics", "min_count: {}"),
+    "tree-server": ("trees", "model_args: {{min_count: {}}}"),
+}
+_DEFAULT_MIN_COUNT, _DEFAULT_BATCH = 5, 32
+#: the constructors that keep the floors
+_READERS = ("data", "table", "columns", "images")
+_TRAINERS = ("epoch", "record-trainer", "script")
+
+
+def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
+    """Raise ValueError, with the name of the rule, if the configuration of a run breaks one.
+
+    `digest` names the run in the ledger.
+    """
+    checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
+        "columns": _columns,
+        "epsilon": partial(_epsilon, digest=digest),
+        "requires": _requires,
+        "min_count": _min_count,
+        "max_seconds": _max_seconds,
+    }
+    for rule in (rule for rule in checks if rule in settings.rules_in_force):
+        of_data = _readers(settings, run) if rule in ("min_count", "columns", "epsilon") else ()
+        for objections in (checks[rule](settings, run), of_data):
+            for text in objections:
+                raise ValueError(f"its rule {rule!r} {text}")
+
+
+def require_secure_sum(run: Proposal) -> None:
+    """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
+    clients = (*_TRAINERS, "statistics-client", "tree-client")
+    if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {_add_sum(run)}")
+
+
+def _add_sum(run: Proposal) -> str:
+    has_steps = any(options_of(role).get("updates") for role in (*run.own, *run.at_hub))
+    return "add secure-sum at the end of 'updates'" if has_steps else "add 'updates: secure-sum'"
+
+
+def _own_noise(settings: DeviceSettings) -> str:
+    """Return an option with noise of the device, and with the secure sum if the device needs one."""
+    needs_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
+    steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
+    return f"updates: [{steps}{', secure-sum' if needs_sum else ''}]"
+
+
+def _columns(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    for reading in readings_in(run.own):
+        rules = [rule for path, rule in _column_rules(settings) if data_at(reading, {ANY: path})]
+        renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
+        original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
+        for name in columns_in(reading)[0] if rules else ():
+            keys = {key_of(name), key_of(original.get(key_of(name), name))}
+            if any(keys & set(map(key_of, rule.never)) for rule in rules):
+                yield f"forbids the column {name!r}; choose other columns"
+            for only in (rule.only for rule in rules if rule.only is not None):
+                if keys.isdisjoint(map(key_of, only)):
+                    yield f"does not allow the column {name!r}; choose from {', '.join(only) or 'none'}"
+
+
+def _column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
+    """Return each path of data with each rule for it. Data for all runs are under any name."""
+    return [
+        (path, rule)
+        for name, path in settings.data.items()
+        for key, rule in settings.columns.items()
+        if key in (name, ANY) or (name == ANY and key not in settings.data)
+    ]
+
+
+def _epsilon(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[str]:
+    budget, noise = settings.epsilon, run.noise
+    assert budget is not None
+    if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
+        yield f"needs noise that this device adds for the whole site; write {_own_noise(settings)}"
+    if noise is None or not _adds_noise(run):
+        yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
+        return
+    if noise.epsilon is None:
+        yield "needs a limit for the run; give 'noise' an 'epsilon', without 'together'"
+        return
+    if noise.delta > budget.delta:
+        yield f"allows a delta of {budget.delta:g}, and the run has {noise.delta:g}; lower 'delta'"
+    for reading in readings_in(run.own):
+        schema = reading.get("schema")
+        lacks_classes = value_at(schema, "task") == "classification" and not value_at(schema, "classes")
+        if not value_at(schema, "task") or lacks_classes:
+            yield "needs a public 'schema', since classes and scales from its data have no noise; add one"
+    for name, path in data_at(run.own, settings.data).items():
+        try:
+            left = budget.total - Ledger(settings.own_folder).spent(name, path, without=digest)
+        except OSError as error:
+            yield f"cannot be checked, since its file {LEDGER} cannot be read: {error.strerror}"
+        except ValueError as error:
+            yield f"cannot be checked, since {error}"
+        else:
+            if noise.epsilon > left + budget.total * (ROUNDING - 1):
+                # further digits depend on the number of rows
+                rest = math.floor(max(left, 0) / budget.total * 20 * ROUNDING) * budget.total / 20
+                yield (
+                    f"has about {rest:.3g} of its budget of {budget.total:g} left, and the run costs "
+                    f"{noise.epsilon:.3g}" + ("; lower 'epsilon'" if rest else "")
+                )
+
+
+def _adds_noise(run: Proposal) -> bool:
+    """Tell whether each role of the site adds noise to all that it sends."""
+    if run.noise is None or not run.noise.is_own:
+        return False
+    return run.noise.step is not None or all(is_class(role, "record-trainer") for role in run.with_data)
+
+
+def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    assert settings.requires is not None
+    if (sums := settings.requires.secure_sum) is not None:
+        threshold, asked = _threshold(sums), (run.secure_sum or {}).get("threshold")
+        if run.secure_sum is None:
+            yield f"needs the step secure-sum; {_add_sum(run)}"
+        if isinstance(asked, int) and asked < threshold:
+            yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
+        sites = max(sums.sites, threshold)
+        if run.sites is not None and run.sites < sites:
+            yield f"needs {sites} sites, and the run has {run.sites}; write 'at_least: {sites}' in 'fleet'"
+        if run.group is not None and run.group < sites:
+            yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
+    if settings.requires.noise is not None:
+        yield from _noise(settings.requires.noise, run, _own_noise(settings))
+
+
+def _noise(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
+    trainers = [role for role in run.own if not is_class(role, "statistics-client")]
+    is_study, noise = len(trainers) < len(run.own), run.noise
+    if any(is_class(role, "tree-client") for role in trainers):
+        yield "needs noise, which trees do not have; train another model"
+    if wanted.at == "clients" and (is_study or not _adds_noise(run)):
+        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {example}"
+    has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
+    if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
+        yield "needs noise; add 'epsilon'"
+    epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
+    epsilons += [noise.epsilon or math.inf] if noise else []
+    if wanted.epsilon and not all(
+        isinstance(each, int | float) and each <= wanted.epsilon for each in epsilons
+    ):
+        yield f"allows an epsilon of {wanted.epsilon:g} for a run; write that 'epsilon', or less"
+
+
+def _threshold(sums: RequiredSum) -> int:
+    return sums.threshold or sums.sites
+
+
+def _has_noisy_study(run: Proposal) -> bool:
+    """Tell whether all that the run asks about tables is for studies with noise."""
+    servers = [role for role in run.at_hub if any(is_class(role, name) for name in _HIDING)]
+    return bool(servers) and all(options_of(role, "statistics").get("epsilon") for role in servers)
+
+
+def _min_count(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    least = settings.least_rows
+    for short, (key, example) in _HIDING.items():
+        for role in (role for role in (*run.own, *run.at_hub) if is_class(role, short)):
+            asked = options_of(role, key).get("min_count", _DEFAULT_MIN_COUNT)
+            if not (isinstance(asked, int | float) and asked >= least):
+                yield f"is {least}, and that of the run is {asked}; write '{example.format(least)}'"
+    for reading in () if _has_strong_noise(settings, run) else readings_in(run.own):
+        size = reading.get("batch_size", _DEFAULT_BATCH if reading.get("part") == "train" else least)
+        if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
+            yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
+
+
+def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
+    """Tell whether the device's own noise protects each row. Leaving out rare ones would then weaken it."""
+    if run.noise is None or not _adds_noise(run):
+        return False
+    is_strong = (run.noise.epsilon or math.inf) <= STRONG_EPSILON and run.noise.delta <= STRONG_DELTA
+    are_trainers = all(any(is_class(role, name) for name in _TRAINERS) for role in run.with_data)
+    return (is_strong and are_trainers) or settings.epsilon is not None  # see `require_honoured`
+
+
+def _max_seconds(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    assert settings.max_seconds is not None
+    if run.max_seconds is not None and run.max_seconds > settings.max_seconds:
+        yield f"allows {ago(settings.max_seconds)}; write 'max_seconds: {settings.max_seconds:g}' in 'fleet'"
+
+
+def _readers(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Object to each way of reading the site's data that would not keep the floors, or count a row twice."""
+    has_own_readers = run.signed or (bool(settings.allow) and _has_only_defaults(settings))
+    for role in run.own:
+        elements = value_at(role, "impl")
+        for element in elements.values() if isinstance(elements, Mapping) else ():
+            given = value_at(element, "constructor_args")
+            if is_class(role, "script"):
+                given = value_at(given, "data")
+            elif not any(is_named(value_at(element, "constructor"), each) for each in _READERS):
+                if data_at(element, settings.data) and not has_own_readers:
+                    yield "only holds if the constructor 'data' or 'columns' reads its data; use one of them"
+                continue
+            if data_at(given, settings.data) and not _has_distinct_paths(given):
+                yield "needs one path each for 'source', 'validation' and 'test', with different rows"
+        if data_at(options_of(role), settings.data) and not has_own_readers:
+            yield "only holds if an element reads its data; remove them from the options of the role"
+
+
+def _has_distinct_paths(reading: Mapping[str, Any]) -> bool:
+    given = [reading.get(key) for key in (*SOURCES, "validation", "test")]
+    paths = [each for each in given if not isinstance(each, int | float | None)]
+    return all(isinstance(each, str) for each in paths) and not any(
+        Path(one).is_relative_to(other) for one, other in permutations(paths, 2)
+    )
+
+
+def _has_only_defaults(settings: DeviceSettings) -> bool:
+    return settings.min_count is None and set(settings.rules_in_force) <= {"min_count", "max_seconds"}
+
+
+def require_honoured(settings: DeviceSettings, roles: Mapping[str, type | None]) -> None:
+    """Raise ValueError unless the class of each role itself lists the site's rules in `honours`.
+
+    The default `min_count` needs no declaration: it only holds with keys, which need `answers_in_sums`.
+    """
+    for name, cls in roles.items():
+        require_listed(settings, name, vars(cls).get("honours", ()) if cls else ())
+
+
+def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]) -> None:
+    """Do the same as `require_honoured` for one role, without its class."""
+    unasked = {"max_seconds", *["min_count"] * (settings.min_count is None)}
+    for rule in (rule for rule in settings.rules_in_force if rule not in {*unasked, *honours}):
+        raise ValueError(
+            f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
+            "rule in 'honours', such as epoch"
+        )
+
+
+def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
+    """Return the floors for the process of a run that `check_rules` has accepted."""
+    sums = settings.requires.secure_sum if settings.requires else None
+    is_noisy = _has_strong_noise(settings, run)
+    needs_noise = is_noisy or bool(settings.requires and settings.requires.noise)
+    steps = {
+        "noise": run.noise.step if run.noise and needs_noise else None,
+        "secure-sum": (run.secure_sum or {}) if sums else None,
+    }
+    return Floors(
+        active=True,
+        min_count=settings.least_rows,
+        least_rows=1 if is_noisy else settings.least_rows,
+        blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
+        columns=[{"path": path, **vars(rule)} for path, rule in _column_rules(settings)],
+        steps=[{name: dict(options)} for name, options in steps.items() if options is not None],
+        sites=sums.sites if sums else 0,
+        threshold=_threshold(sums) if sums else 2,
+    )
+
+
+def describe_rules(settings: DeviceSettings) -> Iterator[str]:
+    """Yield the lines that tell the owner of a starting device what its rules are."""
+    if not set(settings.rules_in_force) - {"max_seconds"}:
+        yield (
+            "this device has no rules for its data: whoever submits a run can read every value in them, "
+            "also names and identifiers. To limit that, set 'min_count', 'columns', 'requires' or 'epsilon' "
+            "in its file"
+        )
+        return
+    rules = [
+        f"min_count {settings.least_rows}" if rule == "min_count" else rule
+        for rule in settings.rules_in_force
+    ]
+    yield f"its rules are {', '.join(rules + ['approve'] * settings.approve)}"
+    if settings.epsilon is not None:
+        yield f"it counts the spent epsilon in {settings.own_folder / LEDGER}; never delete that file"

@@ -1,0 +1,315 @@
+"""A machine's judgement of a run. It imports nothing that the run names.
+
+A configuration is a program, since it can name any function with any arguments. So a run without a trusted
+signature may only use the classes of RoleML's library and what the machine allows, and no paths of its own.
+"""
+
+from __future__ import annotations
+
+import datetime
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.common.signatures import is_signed_by
+from roleml.hub.common.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
+from roleml.hub.site_rules.enforcement import check_rules, require_listed, require_secure_sum
+from roleml.hub.site_rules.placement import groups_in, placement_problem
+from roleml.hub.site_rules.proposal import Proposal, Use, class_of
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.names import SHORT_NAMES, released_name
+from roleml.runs.folder import IN_RUN
+from roleml.runs.settings import settings as values_in
+
+_CLASSES = (
+    "roleml.library.*",
+    "roleml.kits.*",
+    "torch.nn.[A-Z]*",
+    "torch.nn.modules.*",
+    "torch.optim.*",
+    "sklearn.linear_model.*",
+    "sklearn.neural_network.*",
+)
+#: functions for batches and files, besides those with a short name
+_FUNCTIONS = (
+    "roleml.library.data.*.combine*",
+    "roleml.library.data.*.transform*",
+    "roleml.library.recorder.model_file.write_npz",
+    "roleml.library.trees.forest.write_xgboost",
+)
+_SHORT = frozenset(map(released_name, SHORT_NAMES.values()))
+#: classes that run files, write to any folder, or download, by their released names
+_NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*", SHORT_NAMES["pretrained"])
+_NAMING_KEYS = ("class", "type", "constructor", "initializer", "destructor", "serializer")
+_DESTINATION = "serializer_destination"
+#: options of data whose values are any words, such as the class `/m/01g3`, and are never paths or names
+_WORDS = ("schema", "classes", "types", "missing", "delimiter")
+#: the place of a script's arguments in its role
+_OF_SCRIPT = ("impl", "model", "constructor_args")
+_DOTTED = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)+")
+# A table that names images may have spaces around a path, and backslashes in it.
+_PATH = re.compile(r"^\W*[/\\~]|(^\W*|[/\\])\.\.\W*([/\\]|$)|\$\{?(src|workdir)|://")
+
+#: the keys that lead to a text within its role; if the text is itself a key, the last one is `_KEY`
+_Place = tuple[str, ...]
+_KEY = ""
+
+
+class Allowed:
+    """The names that an unsigned run may use: see `roleml.shared.importing.guard_names`."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._patterns = [released_name(SHORT_NAMES.get(each, each)) for each in patterns]
+
+    def __call__(self, name: str) -> None:
+        """Raise ValueError for a full name that is not allowed."""
+        released = released_name(name)
+        is_class = name.rpartition(".")[2][:1].isupper()
+        known = released in _SHORT or _matches(released, _CLASSES if is_class else _FUNCTIONS)
+        if not _matches(released, self._patterns) and (not known or _matches(released, _NEVER)):
+            raise ValueError(f"{name} is not allowed here")
+
+
+def is_trusted(settings: DeviceSettings, owner: str, submission: Submission) -> bool:
+    """Tell whether the owner has signed the run with a key that this machine trusts."""
+    key = settings.trusts.get(owner)
+    return key is not None and is_signed_by(submission.content, submission.signature, key)
+
+
+def refusal_reason(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> str:
+    """Return the reason why this machine does not take part in a run, or an empty text."""
+    owner, study = assignment.owner, _study_at(settings, assignment, submission)
+    if settings.works_for is not None and owner not in settings.works_for:
+        return f"it does not work for {owner}"
+    if reason := placement_problem(study, settings.name or HUB, assignment.hosts):
+        return reason
+    configs = study.configs_for(settings.name or HUB, assignment.hosts).values()
+    trusted = is_trusted(settings, owner, submission)
+    if trusted and SCRIPT_FILE in study.files:
+        settings = replace(settings, script=settings.script or SCRIPT_FILE)
+    try:
+        for config in configs:
+            with_local_paths(config, settings, study, "")
+    except ValueError as error:
+        return str(error)
+    try:
+        if settings.signed_only and not trusted:
+            raise ValueError("it only takes signed runs")
+        for config in () if trusted else configs:
+            _check_unsigned(config, Allowed(settings.allow), study)
+    except ValueError as error:
+        if not submission.signature:
+            return f"{error}, and the run is not signed"
+        if owner in settings.trusts:
+            return f"{error}, and the signature does not match its key of {owner}"
+        return f"{error}, and it has no key of {owner} under 'trusts'"
+    needs_sum = settings.has_keys and study.short
+    if not (settings.rules_in_force or needs_sum):
+        return ""
+    try:
+        run = proposal_of(settings, assignment, submission)
+        if settings.rules_in_force:
+            check_rules(settings, run, submission.digest)
+            for name, role in (each for config in configs for each in config["roles"].items()):
+                if class_of(role) in study.honours:  # the run's process checks the class itself
+                    require_listed(settings, name, study.honours[class_of(role)])
+        if needs_sum:
+            require_secure_sum(run)
+    except ValueError as error:
+        return str(error)
+    return ""
+
+
+def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Use:
+    """Return the things that a run would do at this site. Raises ValueError if the site lacks its data."""
+    return proposal_of(settings, assignment, submission).use(settings)
+
+
+def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Proposal:
+    """Return the roles of a run, as this site sees them. Raises ValueError if the site lacks its data."""
+    study, hosts = _study_at(settings, assignment, submission), assignment.hosts
+    settings = replace(settings, script=settings.script or SCRIPT_FILE)
+    own = [
+        with_local_paths(each, settings, study, "")
+        for each in study.configs_for(settings.name or HUB, hosts).values()
+    ]
+    return Proposal(
+        [role for config in own for role in config["roles"].values()],
+        [role for config in study.configs_for(HUB, hosts).values() for role in config["roles"].values()],
+        len(set(hosts.values())) or len(study.actors) or None,
+        study.fleet.max_seconds,
+        is_trusted(settings, assignment.owner, submission),
+        next((len(each) for each in groups_in(study, list(hosts)).values() if settings.name in each), None),
+    )
+
+
+def _study_at(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
+    """Return the study with its labels resolved. While it is queued, a device knows only its own labels."""
+    own = {label: [settings.name or HUB] for label in settings.labels}
+    return submission.study.with_labels(assignment.labelled if assignment.hosts else own)
+
+
+def require_sums(roles: Mapping[str, type | None]) -> None:
+    """Raise ValueError unless the class of each role itself declares `answers_in_sums`.
+
+    A device with signing keys asks this of unsigned runs, in the run's process, which has the classes.
+    """
+    for name, cls in roles.items():
+        if cls is None or vars(cls).get("answers_in_sums") is not True:
+            raise ValueError(
+                f"it has signing keys, and the role {name!r} may reveal values outside of secure sums; use a "
+                "role whose class declares 'answers_in_sums = True', such as epoch, or sign the run"
+            )
+
+
+def with_local_paths(
+    config: Mapping[str, Any], settings: DeviceSettings, study: Study, results: str
+) -> dict[str, Any]:
+    """Return an actor's configuration with this machine's data and folder. Raises ValueError without."""
+
+    has_script = runs_script(config)
+
+    def local(value: Any, place: _Place) -> Any:
+        if isinstance(value, Mapping):
+            return {key: local(item, (*place, str(key))) for key, item in value.items()}
+        if isinstance(value, list):
+            return [local(item, place) for item in value]
+        if not isinstance(value, str) or not _is_localised(place) or _is_word(place, has_script):
+            return value
+        if value.startswith(IN_RUN):
+            return f"{results}/{value.removeprefix(IN_RUN)}"
+        if value == SCRIPT:
+            if settings.script is None:
+                raise ValueError(
+                    "it has no script of its own, and the run has none with a signature that it trusts"
+                )
+            return settings.script
+        data = _data_in(value, study)
+        if data is None:
+            return os.path.join(results, value) if place[-1] == _DESTINATION else value
+        name = Path(data.removeprefix(DATA)).name
+        path = (
+            settings.data_for(name) if name == Path(study.fleet.data or "").name else settings.data.get(name)
+        )
+        if path is None:
+            raise ValueError(f"it has no data named {name!r}")
+        return path + value.removeprefix(data)
+
+    return {**config, "roles": {name: local(role, ()) for name, role in config["roles"].items()}}
+
+
+def _is_localised(place: _Place) -> bool:
+    """Tell whether a text at this place in a role can stand for a path. Keys and names cannot."""
+    return bool(place) and place[-1] not in (_KEY, *_NAMING_KEYS)
+
+
+def _is_word(place: _Place, has_script: bool) -> bool:
+    """Tell whether a place in a role is within an option in `_WORDS`, and not just any such key."""
+    inner = place[3 + has_script :] if place[:3:2] == ("impl", "constructor_args") else ()
+    return bool(inner) and inner[0] in _WORDS
+
+
+def runs_script(config: Mapping[str, Any]) -> bool:
+    return any(each.path[-2:] == ("constructor_args", "script") for each in values_in(config["roles"]))
+
+
+def _data_in(text: str, study: Study) -> str | None:
+    """Return the run's name for the data of devices, if a path begins with it."""
+    if not study.actors:
+        return text if text.startswith(DATA) else None
+    data = (study.fleet.data or "").rstrip("/")
+    return data if data and f"{text}/".startswith(f"{data}/") else None
+
+
+def _check_unsigned(config: Mapping[str, Any], allowed: Allowed, study: Study) -> None:
+    """Raise ValueError for the first forbidden value. The run's process checks all names again."""
+    if config.get("element_preset"):
+        raise ValueError("'element_preset' is not allowed here")
+    commands = (study.config.get("experiment") or {}).get("commands") or ()
+    if config["name"] == CONDUCTOR and any(re.match(r"\W*configure\b", each) for each in commands):
+        raise ValueError("the command 'configure' is not allowed here")
+    roles = [role if isinstance(role, Mapping) else {"class": role} for role in config["roles"].values()]
+    if has_script := runs_script(config):
+        _check_script(roles, study)
+    for place, text in _texts(roles):
+        if text == SCRIPT and place != (*_OF_SCRIPT, "script"):
+            raise ValueError("its script can only be run")
+        if not _is_word(place, has_script):
+            _check_text(place, text, allowed, study)
+
+
+def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> None:
+    """Raise ValueError for a forbidden name or path.
+
+    A run reads only the machine's data, and writes only into its own folder. It cannot read what it has
+    written, since a table of its own could name any other file.
+    """
+    key = place[-1]
+    if key.startswith("deserializer") or key == "trust_remote_code":
+        raise ValueError(f"{key!r} could run code from a file")
+    data = _data_in(text, study) if _is_localised(place) else None
+    if data and key == _DESTINATION:
+        raise ValueError(f"{key!r} would write into its data")
+    if text.startswith(IN_RUN) and key != _DESTINATION:
+        raise ValueError(f"{text} can only be a {_DESTINATION!r}")
+    if _PATH.search(f"data{text.removeprefix(data)}" if data else text.removeprefix(IN_RUN)):
+        raise ValueError(f"the path {text} is outside of the run's folder")
+    name = SHORT_NAMES.get(text, text) if key in _NAMING_KEYS else text
+    package = name.partition(".")[0]
+    is_own = package in study.modules and not data and key != _DESTINATION
+    if _DOTTED.fullmatch(name) and (key in _NAMING_KEYS or is_own):
+        allowed(name)
+        if find_spec(package) is None:
+            raise ValueError(f"{package} is not installed")
+
+
+def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
+    """Raise ValueError unless the only role runs the device's own script, with nothing but its data.
+
+    The script's process reads the data in the script's folder, and imports any name. So options have neither.
+    """
+    role = roles[0]
+    given = ((role.get("impl") or {}).get("model") or {}).get("constructor_args") or {}
+    plain = {"script": SCRIPT, **({"data": given["data"]} if "data" in given else {})}
+    is_trainer = released_name(str(role.get("class"))) in ("script", released_name(SHORT_NAMES["script"]))
+    if len(roles) > 1 or not is_trainer or role.get("impl") != {"model": {"constructor_args": plain}}:
+        raise ValueError("it only runs its own script, without 'script_args' or other roles")
+    for place, text in _texts(given.get("data")):
+        option = place[0] if place else _KEY
+        if option in ("source", "test", "validation"):
+            is_share = place[1:] == () and isinstance(given["data"][option], int | float)
+            if not is_share and not (_is_localised(place) and _data_in(text, study)):
+                raise ValueError(f"its script only reads its data, not {text}")
+        elif option == "division" or (option in ("transforms", "augment") and not _is_plain(text)):
+            raise ValueError(f"{option!r} could run other code in its script")
+
+
+def _is_plain(text: str) -> bool:
+    """Tell whether a text is a number, or has no dot."""
+    return "." not in text or re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", text) is not None
+
+
+def _texts(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:
+    """Yield all keys and values in a configuration as text, each with the keys that lead to it."""
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            yield from _texts(key, (*place, _KEY))
+            yield from _texts(item, (*place, str(key)))
+    elif isinstance(value, list):
+        for item in value:
+            yield from _texts(item, place)
+    elif isinstance(value, str | int | float | datetime.date):
+        yield place, str(value)
+    elif value is not None:
+        raise ValueError(f"{'.'.join(place)} is not plain data")
+
+
+def _matches(name: str, patterns: Sequence[str]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns)

@@ -1,0 +1,251 @@
+"""The files of a device and of the hub."""
+
+from __future__ import annotations
+
+import datetime
+import os
+import re
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+from roleml.core.builders.errors import Problems
+from roleml.core.builders.keys import ACTOR
+from roleml.core.builders.value_types import (
+    Field,
+    Integer,
+    ListOf,
+    MappingOf,
+    Name,
+    Record,
+    Text,
+    without_empty,
+)
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.login import with_host
+from roleml.hub.common.messages import HUB
+from roleml.hub.site_rules.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
+from roleml.library.secure import KEYS
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml_with_marks
+
+S = TypeVar("S", bound="Settings")
+
+_DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
+_DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
+_HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
+#: The folder, within that of a device, with the keys of `sites`.
+OWN_KEYS = "keys"
+#: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
+_ADMITTING = ("works_for", "users", "devices")
+
+
+def _includes(hours: str, moment: datetime.datetime) -> bool:
+    """Tell whether a moment is in a period. A night belongs to the day on which it begins."""
+    found = _HOURS.fullmatch(hours.strip().lower())
+    if found is None:
+        raise ValueError(f"expected days, times or both, such as 'mon-fri 18:00-06:00', not {hours!r}")
+    first, last = _DAYS.index(found[1] or "mon"), _DAYS.index(found[2] or found[1] or "sun")
+    begin, end, now = found[3] or "00:00", found[4] or "24:00", f"{moment:%H:%M}"
+    in_time = begin <= now < end if begin < end else not end <= now < begin
+    return in_time and (moment.weekday() - (now < begin) - first) % 7 <= (last - first) % 7
+
+
+def _check_key(text: str) -> None:
+    if not re.fullmatch("[0-9a-f]{64}", text):
+        raise ValueError("expected a public key of 64 hexadecimal digits, as `roleml key` prints it")
+
+
+def _check_certificate(text: str) -> None:
+    try:
+        ssl.create_default_context(cadata=text or "none")
+    except (ssl.SSLError, TypeError) as error:
+        raise ValueError("expected the lines from BEGIN CERTIFICATE to END CERTIFICATE, unchanged") from error
+
+
+def _check_fingerprint(text: str) -> None:
+    if not re.fullmatch("[0-9a-f]{4}(-[0-9a-f]{4}){9}", text):
+        raise ValueError("expected ten groups of four hexadecimal digits, as `roleml join` prints them")
+
+
+_NAME = ACTOR.fields["name"].kind
+_NAMES = ListOf(_NAME, "names")
+_PERIODS = ListOf(Name("a period", lambda text: _includes(text, datetime.datetime.min)), "periods")
+_KEYS = MappingOf(_NAME, Name("a public key", _check_key), "users to public keys")
+_CERTIFICATE = Name("a certificate", _check_certificate)
+_FINGERPRINT = Name("a fingerprint", _check_fingerprint)
+_PATHS = MappingOf(Text("a name"), Text("a path"), "names to paths")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The rules of a machine for the runs that it hosts."""
+
+    broker: Annotated[str | None, "the URL of the broker"] = None
+    folder: Annotated[str | None, "the folder for the files of runs; by default roleml-NAME"] = None
+    data: Annotated[
+        dict[str, str], Field(_PATHS, "the device's data: one path, or a path for each name of data")
+    ] = field(default_factory=dict)
+    allow: Annotated[
+        list[str], "installed classes and functions that unsigned runs may use, such as my_app.*"
+    ] = field(default_factory=list)
+    trusts: Annotated[
+        dict[str, str], Field(_KEYS, "the public keys of users whose signed runs may bring any code")
+    ] = field(default_factory=dict)
+    signed_only: Annotated[bool, "refuse unsigned runs, even if they only use RoleML's library"] = False
+    hours: Annotated[
+        list[str],
+        Field(_PERIODS, "the local times at which it works, such as [mon-fri 18:00-06:00, sat-sun]"),
+    ] = field(default_factory=list)
+    max_runs: Annotated[int, Field(Integer(1), "the largest number of runs at the same time")] = 4
+    threads: Annotated[int | None, Field(Integer(1), "the threads of NumPy and torch in each run")] = None
+    memory_mb: Annotated[int | None, Field(Integer(1), "end a run whose process needs more memory")] = None
+    min_free_mb: Annotated[int, Field(Integer(0), "pause while the folder's disk has less free space")] = 200
+    environment: Annotated[dict[str, str], "variables for its runs, such as CUDA_VISIBLE_DEVICES"] = field(
+        default_factory=dict
+    )
+    wait_for_broker_s: Annotated[
+        int | None,
+        Field(Integer(0), "give up if the broker is not up this long after the start; by default never"),
+    ] = field(default=None, kw_only=True)
+    password: Annotated[
+        str | None, "the password for 'broker', which ROLEML_BROKER then does not replace"
+    ] = field(default=None, kw_only=True, repr=False)
+    authority: Annotated[
+        str | None, Field(_CERTIFICATE, "the certificate that has signed that of the broker, as PEM text")
+    ] = field(default=None, kw_only=True)
+
+    def is_free(self, moment: datetime.datetime) -> bool:
+        return not self.hours or any(_includes(each, moment) for each in self.hours)
+
+    def data_for(self, name: str) -> str | None:
+        """Return the path for the data that a run asks for."""
+        return self.data.get(name) or self.data.get(ANY)
+
+
+@dataclass(frozen=True)
+class DeviceSettings(Rules, Settings):
+    """The file of `roleml join`."""
+
+    name: Annotated[str | None, Field(_NAME, "the device's name; by default the broker user")] = None
+    labels: Annotated[list[str], "labels that runs can require, such as gpu"] = field(default_factory=list)
+    works_for: Annotated[
+        list[str] | None,
+        Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
+    ] = None
+    script: Annotated[str | None, "the device's training script, for runs with 'script'"] = None
+    sites: Annotated[
+        list[str],
+        Field(_NAMES, "the devices of its secure sums; it makes a signing key, and the hub passes on theirs"),
+    ] = field(default_factory=list, kw_only=True)
+    accept_keys: Annotated[
+        str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
+    ] = field(default=None, kw_only=True)
+
+    @property
+    def own_folder(self) -> Path:
+        """The folder with the device's files."""
+        return Path(self.folder or f"roleml-{self.name}").absolute()
+
+    @property
+    def has_keys(self) -> bool:
+        """True if the runs of this device get signing keys."""
+        return self.name != HUB and bool(self.sites or {**os.environ, **self.environment}.get(KEYS))
+
+    @property
+    def least_rows(self) -> int:
+        """The `min_count` that holds, with its default."""
+        return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
+
+    @property
+    def rules_in_force(self) -> dict[str, object]:
+        """The rules that limit what a run does, by their keys."""
+        rules = {key: getattr(self, key) for key in ("columns", "requires", "epsilon", "max_seconds")}
+        least = {"min_count": self.least_rows} if self.least_rows > 1 else {}
+        return {**least, **{key: rule for key, rule in rules.items() if rule}}
+
+
+@dataclass(frozen=True)
+class HubSettings(Settings):
+    """The file of `roleml hub`. The keys that devices have too apply to the servers of runs."""
+
+    devices: Annotated[
+        list[str] | None,
+        Field(_NAMES, "who may join; all but the users without this key, and nobody if it is empty"),
+    ] = None
+    users: Annotated[
+        list[str] | None,
+        Field(_NAMES, "who may submit runs; everybody without this key, and only admins if it is empty"),
+    ] = None
+    admins: Annotated[list[str], Field(_NAMES, "users who may see, fetch and stop all runs")] = field(
+        default_factory=list
+    )
+
+    def is_user(self, name: str) -> bool:
+        return self.users is None or name in (*self.users, *self.admins)
+
+    def is_device(self, name: str) -> bool:
+        return (
+            name not in (*(self.users or ()), *self.admins) if self.devices is None else name in self.devices
+        )
+
+
+DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a device")
+HUB_FILE = Record.of(HubSettings, "hub_file", "the file of a hub")
+
+
+def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
+    """Read a file, whose paths begin at its folder. ``given`` values replace its keys, unless they are None.
+
+    Raises:
+        CommandError, ConfigError: the file cannot be read, or a value is wrong.
+    """
+    record, values = HUB_FILE if cls is HubSettings else DEVICE_FILE, {}
+    if file is not None:
+        document, problems = _load(file)
+        values = _checked(record, document, problems, file.parent, is_file=True)
+    values |= _checked(record, given, Problems(), Path())
+    for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
+        if not Path(path).exists():
+            raise CommandError(f"{path} does not exist")
+    return cls(**values)
+
+
+def read_device_keys(file: Path) -> dict[str, Any]:
+    """Return the keys of a device's file as they are written. Raises as `read_settings`."""
+    document, problems = _load(file)
+    _checked(DEVICE_FILE, document, problems, file.parent, is_file=True)
+    return dict(document)
+
+
+def _load(file: Path) -> tuple[Any, Problems]:
+    """Return the content of a file, and an empty list of problems that knows its lines."""
+    with reading(file):
+        document, marks = load_yaml_with_marks(file)
+    return checked_content(document or {}, file), Problems(marks)
+
+
+def _checked(
+    record: Record, document: Any, problems: Problems, base: Path, *, is_file: bool = False
+) -> dict[str, Any]:
+    def absolute(path: str) -> str:
+        return str((base / Path(path).expanduser()).absolute())
+
+    if isinstance(document, Mapping) and isinstance(document.get("data"), str):
+        document = {**document, "data": {ANY: document["data"]}}
+    if isinstance(document, Mapping) and isinstance(document.get("name"), str):
+        document = {**document, "name": with_host(document["name"])}
+    record.check(document, (), problems)
+    if is_file and isinstance(document, Mapping) and document.get("hours", True) in (None, []):
+        problems.add(("hours",), "it has no period; name one, or remove the key to work at all times")
+    problems.raise_if_any()
+    values = without_empty(document)
+    values |= read_rules(values, problems)
+    problems.raise_if_any()
+    if is_file:
+        values = {key: [] for key in _ADMITTING if key in document} | values
+    if "data" in values:
+        values["data"] = {name: absolute(path) for name, path in values["data"].items()}
+    return values | {key: absolute(values[key]) for key in ("folder", "script") if key in values}

@@ -1,0 +1,264 @@
+"""The runs of a device according to its record, and its owner's decisions about them.
+
+The device and the owner's commands share only this file, so the owner needs neither the hub nor the broker.
+"""
+
+from __future__ import annotations
+
+import getpass
+import hashlib
+import logging
+import os
+from collections import Counter
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.messages import Assignment
+from roleml.hub.common.record import Line, Record
+from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.budget import Ledger
+from roleml.hub.site_rules.proposal import Use
+from roleml.runs.folder import SITE_RECORD
+from roleml.shared.usage import CommandError
+from roleml.shared.yaml_files import YAMLError, save_yaml
+
+logger = logging.getLogger("roleml.hub")
+
+#: The events after which a run is open. A device that restarts tries a failed run again.
+_OPEN = ("asked", "approved", "accepted", "began", "failed")
+#: the owner's final decisions, as the submitter reads them
+_DENIALS = {
+    "declined": "its rule 'approve': its owner has said no",
+    "stopped": "its owner has stopped the run",
+}
+#: The state after an event, if it does not have the name of the event.
+_STATES = {"asked": "waiting", "began": "running"}
+
+
+@dataclass(frozen=True)
+class SiteRun:
+    """The state of one run at a device."""
+
+    #: its number at the hub. If the hub has used that number before, the id is `3.2` and so on
+    id: str
+    number: int
+    owner: str
+    name: str
+    digest: str
+    #: waiting, approved, accepted, running, failed, ended, refused, withdrawn, declined or stopped
+    state: str = ""
+    reason: str = ""
+    use: Use | None = None
+    approved_by: str = ""
+    #: the times of the first line, of the start, and of the end
+    asked: str = ""
+    began: str = ""
+    ended: str = ""
+    nbytes: int = 0
+    #: None unless the device has charged its budget
+    epsilon: float | None = None
+    part: str = ""
+
+    @property
+    def is_open(self) -> bool:
+        return not self.ended
+
+    def after(self, line: Line) -> SiteRun:
+        """Return the state after an event. The owner and the device may have written at the same time."""
+        run = self
+        if line.nbytes is not None:
+            run = replace(run, nbytes=line.nbytes, epsilon=line.epsilon or run.epsilon)
+        is_late = line.event == "approved" and run.state != "waiting"
+        if line.event == "sent" or run.state in _DENIALS or is_late:
+            return run
+        if (line.event, run.state) == ("ended", "failed"):
+            return replace(run, ended=line.time)
+        state = _STATES.get(line.event, line.event)
+        return replace(
+            run,
+            state=state,
+            reason=line.reason,
+            use=line.use or run.use,
+            approved_by=line.by if state == "approved" else run.approved_by,
+            began=run.began or (line.time if state == "running" else ""),
+            ended="" if line.event in _OPEN else line.time,
+            part=line.part or run.part,
+        )
+
+
+class SiteRecord(Record):
+    """The record in the folder of a device."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder / SITE_RECORD)
+        self.folder = folder
+
+    def runs(self) -> list[SiteRun]:
+        """Return all runs, the oldest first, each with the epsilon that it has spent until now."""
+        spent = self._spent()
+        with self._current():
+            return [
+                replace(each, epsilon=spent.get(each.digest, each.epsilon)) for each in self._runs.values()
+            ]
+
+    def faults(self) -> list[str]:
+        """Return the faults of the record, and that of the ledger, from which the spent epsilons come."""
+        try:
+            Ledger(self.folder).charges()
+        except ValueError as error:
+            return [*super().faults(), f"the device's spent epsilon is not known, since {error}"]
+        return super().faults()
+
+    def files_of(self, run: SiteRun) -> Path:
+        """Return the folder with a copy of the run's configuration, and of its code if that may run."""
+        return self.folder / "submitted" / run.id
+
+    # for the owner
+
+    def find(self, id: str) -> SiteRun:
+        """Return a run. Raises CommandError if no run has this id."""
+        for run in self.runs():
+            if run.id == id:
+                return run
+        raise CommandError(
+            f"the record in {self.folder} has no run {id}; 'roleml runs {self.folder}' lists its runs"
+        )
+
+    def approve(self, id: str) -> SiteRun:
+        """Let a waiting run begin. Raises CommandError for any other run, unless it is approved already."""
+        run = self.find(id)
+        if run.state == "waiting":
+            self._add("approved", run, by=_person())
+        elif not (run.is_open and run.approved_by):
+            raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
+        return self.find(id)
+
+    def stop(self, number: int, reason: str = "") -> SiteRun:
+        """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
+        runs = [each for each in self.runs() if each.number == number] or [self.find(str(number))]
+        for run in (stopped := [each for each in runs if each.is_open]):
+            self._add("declined" if run.state == "waiting" else "stopped", run, by=_person(), reason=reason)
+        return self.find((stopped or runs)[-1].id)
+
+    # for the device
+
+    def verdict(
+        self, run: Assignment, submission: Submission | None, judged: Use | str, *, asks: bool
+    ) -> str | None:
+        """Record a run that the hub offers. Return the reason for a refusal, or None until it is approved.
+
+        Args:
+            submission: None if the device cannot read it.
+            judged: the run's use of the site, or the reason why the device refuses it.
+            asks: true if the run needs the owner's approval. One approval lets a run begin once,
+                and only with the use that the owner has read.
+        """
+        name, digest = (submission.study.name, submission.digest) if submission else ("", "")
+        with self._current():
+            known = self._runs.get((run.number, run.owner, digest))
+        known = known or SiteRun("", run.number, run.owner, name, digest)
+        if known.state in _DENIALS:
+            return ": ".join(filter(None, [_DENIALS[known.state], known.reason]))
+        if isinstance(judged, str):
+            if (known.state, known.reason) != ("refused", judged):
+                self._add("refused", known, reason=judged)
+            return judged
+        assert submission is not None
+        is_known = known.use is not None and known.use.covers(judged)
+        if is_known and known.is_open and known.state in ("running", "failed") and known.part == _part(run):
+            return ""
+        if asks and not (is_known and known.state == "approved"):
+            if known.state != "waiting":
+                run_id = self._describe("asked", known, submission, judged)
+                text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
+                logger.warning(text, run_id, run.owner, self.folder)
+            return None
+        if run.hosts:
+            self._describe("began", known, submission, judged, _part(run))
+        elif known.state not in ("approved", "accepted"):
+            self._describe("accepted", known, submission, judged)
+        return ""
+
+    def end_others(self, numbers: Collection[int], digests: Collection[str]) -> None:
+        """Record the end of all open runs, except for those with one of these numbers or digests."""
+        with self._current():
+            ended = [r for r in self._runs.values() if r.is_open and r.number not in numbers]
+        for run in (each for each in ended if each.digest not in digests):
+            self._add("ended" if run.began else "withdrawn", run)
+
+    def is_stopped(self, run: Assignment) -> bool:
+        """Tell whether the owner has stopped a run that has begun."""
+        known = self._begun(run)
+        return known is not None and known.state in _DENIALS
+
+    def count(self, run: Assignment, nbytes: int, error: str = "") -> None:
+        """Add bytes that the device has sent for a run, with the epsilon so far. Also record its failure."""
+        if (known := self._begun(run)) is None:
+            return
+        epsilon = self._spent().get(known.digest, known.epsilon)
+        if nbytes or error or epsilon != known.epsilon:
+            total = known.nbytes + nbytes
+            self._add("failed" if error else "sent", known, nbytes=total, epsilon=epsilon, reason=error)
+
+    def _begun(self, run: Assignment) -> SiteRun | None:
+        with self._current():
+            key = self._parts.get(_part(run))
+            return self._runs[key] if key else None
+
+    def _describe(self, event: str, run: SiteRun, submission: Submission, use: Use, part: str = "") -> str:
+        """Add an event with the run's use, keep a copy of its files, and return its id."""
+        self._add(event, run, use=use, part=part)
+        with self._current():
+            run = self._runs[run.number, run.owner, run.digest]
+        folder, study = self.files_of(run), submission.study
+        folder.mkdir(parents=True, exist_ok=True)
+        with suppress(YAMLError):  # such as an array in the configuration
+            save_yaml(folder / "config.yaml", study.config)
+        for name, content in study.files.items() if use.signed else ():
+            (folder / "code" / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / "code" / name).write_bytes(content)
+        return run.id
+
+    def _add(self, event: str, run: SiteRun, **fields: Any) -> None:
+        self.add(Line(event, run.number, run.owner, run.name, run.digest, **fields))
+
+    def _spent(self) -> dict[str, float]:
+        try:
+            return {digest: each.epsilon for digest, each in Ledger(self.folder).charges().items()}
+        except ValueError:  # see `faults`
+            return {}
+
+    def _take(self, line: Line) -> None:
+        super()._take(line)
+        key = line.number, line.owner, line.digest
+        if key not in self._runs:
+            self._uses[line.number] += 1
+            run_id = f"{line.number}.{self._uses[line.number]}".removesuffix(".1")
+            self._runs[key] = SiteRun(
+                run_id, line.number, line.owner, line.name, line.digest, asked=line.time
+            )
+        self._runs[key] = self._runs[key].after(line)
+        if line.part:
+            self._parts[line.part] = key
+
+    def _forget(self) -> None:
+        super()._forget()
+        self._runs: dict[tuple[int, str, str], SiteRun] = {}
+        self._parts: dict[str, tuple[int, str, str]] = {}
+        #: the number of different runs with each number
+        self._uses = Counter[int]()
+
+
+def _part(run: Assignment) -> str:
+    """Return a name for one start of a run. The token itself is a secret."""
+    return hashlib.sha256(run.token.encode()).hexdigest()[:16]
+
+
+def _person() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # the user of a container may have no name
+        return f"uid {os.getuid()}"

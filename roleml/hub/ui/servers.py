@@ -1,0 +1,180 @@
+"""The web servers of `roleml ui`: for a user of a hub, and for the owner of a device."""
+
+from __future__ import annotations
+
+import io
+import re
+import secrets
+import shutil
+import socket
+import sys
+import tempfile
+import threading
+from abc import ABC, abstractmethod
+from contextlib import nullcontext
+from html import escape
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import IO, Any
+
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.downloads import REPORTED, RunCopy, fetch
+from roleml.hub.common.messages import OPEN
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui import hub_pages as pages
+from roleml.hub.ui.owner_pages import site_page, site_question
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.lock import locked
+from roleml.runs.report.data import Reader
+from roleml.runs.report.page import POLICY, html
+from roleml.shared.usage import CommandError
+
+_PATH = re.compile(
+    rf"/(?P<secret>[\w-]+)/(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
+    rf"(?P<page>|{pages.LIVE}|stop|approve|run\.zip)"
+)
+_HEADERS = {
+    "Content-Type": "text/html; charset=utf-8",
+    "Content-Security-Policy": POLICY.replace("form-action 'none'", "form-action 'self'")
+    + "; frame-ancestors 'none'",
+    "Cache-Control": "no-store",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+class _Server(ThreadingHTTPServer, ABC):
+    """Pages whose address has a secret, without which nobody can read them or press a button."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self.secret = secrets.token_urlsafe(16)
+        super().__init__((host, port), _Handler)
+        shown = socket.gethostname() if host == "0.0.0.0" else host
+        self.url = f"http://{shown}:{self.server_port}/{self.secret}/"
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        if not isinstance(sys.exc_info()[1], ConnectionError):  # the browser was closed
+            super().handle_error(request, client_address)
+
+    @abstractmethod
+    def overview(self) -> str:
+        """Return the body of the first page."""
+
+    @abstractmethod
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        """Send a page of a run."""
+
+
+class OwnerPageServer(_Server):
+    """The pages of a device. They need only its record."""
+
+    def __init__(self, record: SiteRecord, host: str = "127.0.0.1", port: int = 0) -> None:
+        self._record = record
+        super().__init__(host, port)
+
+    def overview(self) -> str:
+        return site_page(self._record)
+
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        run = self._record.find(id)
+        if page not in ("approve", "stop"):
+            raise CommandError("not found")
+        if request.command != "POST":
+            request.page(pages.document("RoleML", site_question(self._record, run, page), live=False))
+            return
+        if page == "approve":
+            self._record.approve(id)
+        elif run.is_open:
+            self._record.stop(run.number)
+        request.send(303, io.BytesIO(), {"Location": "../../"})
+
+
+class HubPageServer(_Server):
+    """The pages of a hub. They act as one user, so the hub decides what they may show and stop."""
+
+    def __init__(self, client: HubClient, host: str = "127.0.0.1", port: int = 0) -> None:
+        self.client = client
+        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-")
+        self._lock = threading.Lock()
+        self._copies: dict[int, tuple[RunCopy, Reader]] = {}
+        super().__init__(host, port)
+
+    def server_close(self) -> None:
+        super().server_close()
+        self._folder.cleanup()
+
+    def overview(self) -> str:
+        return pages.fleet(self.client.overview())
+
+    def answer(self, request: _Handler, id: str, page: str) -> None:
+        if page == "approve" or not id.isdecimal():
+            raise CommandError("not found")
+        client, number = self.client, int(id)
+        if page == "stop" and request.command == "POST":
+            client.stop_run(number)
+            request.send(303, io.BytesIO(), {"Location": "./"})
+        elif page == "stop":
+            request.page(pages.document("Stop", pages.question(client.view(number)), live=False))
+        elif page == "run.zip":
+            with tempfile.TemporaryDirectory() as parent:
+                _, folder = fetch(client, number, Path(parent, f"run-{number}"))
+                archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
+                with archive.open("rb") as file:
+                    name = f"attachment; filename={archive.name}"
+                    request.send(200, file, {"Content-Type": "application/zip", "Content-Disposition": name})
+        else:
+            request.page(self.run_page(number))
+
+    def run_page(self, number: int) -> str:
+        """Return the report of a run, below its state and its buttons."""
+        view, folder = self.client.view(number), Path(self._folder.name, f"run {number}")
+        is_open = view.state in OPEN
+        live = is_open or bool(view.waiting)
+        with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running
+            if number not in self._copies:
+                self._copies[number] = RunCopy(self.client, number, folder, REPORTED), Reader(folder)
+            copy, reader = self._copies[number]
+            if not copy.update(view):
+                return pages.document(folder.name, pages.banner(view), live=live)
+            return html(reader.read(), live=pages.LIVE if live else None, top=pages.banner(view))
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: _Server
+    timeout = 60  # a silent connection would keep its thread
+
+    def do_GET(self) -> None:  # the name in the standard library
+        found = _PATH.fullmatch(self.path)
+        if found is None or not secrets.compare_digest(found["secret"].encode(), self.server.secret.encode()):
+            self._tell(404, "not found")
+            return
+        try:
+            if found["id"] is None:
+                self.page(pages.document("RoleML", self.server.overview(), live=True))
+            else:
+                self.server.answer(self, found["id"], found["page"])
+        except MsgConnectionError:
+            self._tell(200, "The hub is offline.", live=found["page"] in ("", pages.LIVE))
+        except CommandError as error:
+            self._tell(404, str(error))
+        except (PermissionError, ValueError) as error:
+            self._tell(500, str(error))
+
+    def do_POST(self) -> None:
+        self.do_GET()
+
+    def _tell(self, status: int, text: str, *, live: bool = False) -> None:
+        self.page(pages.document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+
+    def page(self, text: str, status: int = 200) -> None:
+        self.send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})
+
+    def send(self, status: int, body: IO[bytes], headers: dict[str, str]) -> None:
+        self.send_response(status)
+        for name, value in {**_HEADERS, **headers, "Content-Length": str(body.seek(0, io.SEEK_END))}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        body.seek(0)
+        shutil.copyfileobj(body, self.wfile)
+
+    def log_message(self, format: str, *args: Any) -> None: ...

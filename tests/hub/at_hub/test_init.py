@@ -1,0 +1,210 @@
+"""`roleml hub init`, its invitations, and the start of the programs that use them."""
+
+from __future__ import annotations
+
+import configparser
+import json
+import shlex
+import ssl
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+from urllib.parse import quote
+
+import pika.exceptions
+import pytest
+
+from roleml.cli.main import main, parser
+from roleml.hub.at_hub import program as standing
+from roleml.hub.common.login import user_login
+from roleml.hub.common.messages import Assignment
+from roleml.hub.execution.network import Network
+from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.messaging.transport import wrapped_transports
+from tests.actors import Actors, Probe
+from tests.broker.node import Node
+from tests.broker.test_tls import make_certificates
+
+pytestmark = pytest.mark.slow
+
+NAMES = "--devices north,south --users alice --admins carol".split()
+PLAIN = ["--broker", "amqp://admin:secret@broker.example"]
+
+
+@pytest.fixture(autouse=True)
+def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def users(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """The users of a broker that accepts all definitions and logins. Nothing connects.
+
+    As after RabbitMQ 4.3, only its exported definitions have the hashes of passwords.
+    """
+    found: dict[str, Any] = {}
+
+    def get(_: ManagementAPI, path: str) -> Any:
+        listed = [{"name": name, "has_password": True} for name in found]
+        return {"users": listed, "definitions": {"users": list(found.values())}}[path]
+
+    monkeypatch.setattr(ManagementAPI, "get", get)
+    monkeypatch.setattr(
+        ManagementAPI, "post", lambda *_, body: found.update({each["name"]: each for each in body["users"]})
+    )
+    monkeypatch.setattr("roleml.messaging.rabbitmq.admin.sync_connection.connect", Mock())
+    return found
+
+
+def url_of_device(monkeypatch: pytest.MonkeyPatch, file: str) -> BrokerURL:
+    monkeypatch.setattr(standing, "_stand_by", stand_by := Mock())
+    standing.run_device(Path(file))
+    name, url, *_ = stand_by.call_args.args
+    return BrokerURL.parse(url, name)
+
+
+def test_an_invitation_has_the_login_the_authority_and_safe_rules_but_no_secret_of_others(
+    users: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = make_certificates(Path("certificates"), "broker.example")
+    Path("both.pem").write_text((folder / "ca.key").read_text() + (folder / "ca.pem").read_text())
+    url = "amqps://admin:secret@broker.example?cafile=both.pem&heartbeat=20"
+    assert main(["hub", "init", "study", "--broker", url, *NAMES]) == 0
+    passwords = dict(line.split(":") for line in Path("study/roleml-users.txt").read_text().split())
+    monkeypatch.setenv("ROLEML_BROKER", url)
+    found = [url_of_device(monkeypatch, "study/north.invitation")]
+    found.append(BrokerURL.parse(user_login("study/alice.invitation")[1], "alice"))
+    authority = ssl.PEM_cert_to_DER_cert((folder / "ca.pem").read_text())
+    for name, each in zip(("north", "alice"), found, strict=True):
+        assert (str(each), each.options["heartbeat"]) == (
+            f"amqps://study.{name}@broker.example:5671/study",
+            "20",
+        )
+        assert (each.password, each.tls().get_ca_certs(True)) == (passwords[each.user], [authority])
+        text = (file := Path(f"study/{name}.invitation")).read_text()
+        assert [word for word in (*passwords.values(), "secret", "PRIVATE") if word in text] == [
+            each.password
+        ]
+        assert file.stat().st_mode & 0o077 == 0
+    rules = read_settings(DeviceSettings, Path("study/north.invitation"))
+    assert (rules.approve, rules.least_rows, rules.has_keys, rules.sites) == (
+        True,
+        5,
+        True,
+        ["north", "south"],
+    )
+    assert rules.requires.secure_sum
+    assert [name for name, user in users.items() if user["tags"]] == ["study.carol"]
+
+
+@pytest.mark.parametrize("devices", ["[north, south]", "\n  - north\n  - south"])
+def test_a_second_call_adds_names_and_keeps_the_rest(users: dict[str, Any], devices: str) -> None:
+    main(["hub", "init", "study", *PLAIN, *NAMES])
+    file, north = Path("study/hub.yaml"), Path("study/north.invitation")
+    file.write_text(file.read_text().replace("[north, south]", devices + "\n# mine\nmax_runs: 9"))
+    before, invited = read_settings(HubSettings, file), north.read_text()
+    Path("rules.yaml").write_text("approve:\ncolumns: [age, 'no']\ndata: /only/there")
+    assert main(["hub", "init", "study", *PLAIN, "--devices", "west", "--device-file", "rules.yaml"]) == 0
+    after = read_settings(HubSettings, file)
+    assert vars(after) == vars(before) | {"devices": ["north", "south", "west"]}
+    assert (after.max_runs, "# mine" in file.read_text(), north.read_text()) == (9, True, invited)
+    west = read_settings(DeviceSettings, Path("study/west.invitation"), data=".")
+    assert (west.approve, west.min_count, west.columns["*"].only) == (False, 5, ["age", "no"])
+    assert west.sites == after.devices
+    north.write_text(invited + "columns:\n  never:\n  - name\n# mine\nworks_for: [alice]\n")
+    moved = ["--broker", "amqp://admin:secret@other.example", "--device-file", "rules.yaml"]
+    assert main(["hub", "init", "study", *moved, "--devices", "north"]) == 0
+    own = read_settings(DeviceSettings, north, data=".")
+    assert (own.broker, own.works_for) == ("amqp://north@other.example:5672/study", ["alice"])
+    assert (own.approve, own.columns, own.sites) == (False, west.columns, ["north", "south"])
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ([*PLAIN, "--devices", "north"], "needs devices and users"),
+        ([*PLAIN, *NAMES, "--users", "North"], "north is named twice"),
+        ([*PLAIN, *NAMES, "--devices", "server"], "cannot be named server"),
+        ([*PLAIN, *NAMES, "--devices", "../west"], "not a valid actor name"),
+        ([*PLAIN, *NAMES, "--device-file", "wrong.yaml"], "did you mean 'approve'"),
+        ([*PLAIN, *NAMES, "--device-file", "named.yaml"], "gets from this command"),
+        (["--broker", "https://admin@host", *NAMES], "name a RabbitMQ"),
+        (["--broker", "amqps://admin@host?cafile=absent.pem", *NAMES], "absent.pem"),
+    ],
+)
+def test_a_wrong_call_changes_nothing(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str], words: list[str], error: str
+) -> None:
+    Path("wrong.yaml").write_text("aprove: true")
+    Path("named.yaml").write_text("name: north")
+    assert (main(["hub", "init", "study", *words]), users, Path("study").exists()) == (2, {}, False)
+    assert error in " ".join(capsys.readouterr().err.split())
+
+
+def test_the_users_of_another_hub_stay(users: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
+    main(["hub", "init", "study", *PLAIN, *NAMES])
+    before = dict(users)
+    assert (main(["hub", "init", "other/study", *PLAIN, *NAMES]), users) == (2, before)
+    assert "already has study.hub" in capsys.readouterr().err
+
+
+def test_a_file_named_init_is_the_file_of_a_hub() -> None:
+    Path("init").touch()
+    assert parser().parse_args(["hub", "init"]).file == Path("init")
+
+
+def test_a_unit_repeats_the_command_and_never_has_a_password(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    main(["hub", "init", "study", *PLAIN, *NAMES])
+    Path("my 100%.csv").touch()
+    words = ["join", "study/north.invitation", "--data", "my 100%.csv", "--label", "a", "--label", "b"]
+    capsys.readouterr()
+    assert main([*words, "--systemd"]) == 0
+    (unit := configparser.ConfigParser()).read_string(capsys.readouterr().out)  # which also reads %% as %
+    assert shlex.split(unit["Service"]["ExecStart"])[1:] == ["-m", "roleml", *words]
+    assert Path(unit["Service"]["WorkingDirectory"]) == Path.cwd()
+    assert main(["hub", *PLAIN, "--systemd"]) == 2
+    assert "secret" not in "".join(capsys.readouterr())
+
+
+def test_a_machine_waits_for_its_broker_but_not_after_a_refusal(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    lost = pika.exceptions.ProbableAuthenticationError(pika.exceptions.StreamLostError())
+    down = [ConnectionRefusedError(), ConnectionRefusedError(), lost]
+    refusals = [pika.exceptions.ProbableAuthenticationError(), pika.exceptions.ProbableAccessDeniedError()]
+    opened = Mock(side_effect=[*down, Mock(), *refusals])
+    monkeypatch.setattr("roleml.messaging.rabbitmq.admin.sync_connection.SyncConnection", opened)
+    monkeypatch.setattr(standing, "FIRST_PAUSE_S", 0)
+    standing._wait_for_broker(url := BrokerURL.parse("amqp://north@broker.example/study"))
+    assert [each.partition(":")[0] for each in caplog.messages] == ["waiting for the broker"] * 2
+    for error in ("password is wrong", "does not exist"):
+        with pytest.raises(MsgConnectionError, match=error):
+            standing._wait_for_broker(url)
+
+
+@pytest.mark.broker
+def test_an_admin_sees_the_run_of_each_queue_and_connection(managed_node: Node) -> None:
+    node, vhost = managed_node, "invited"
+    management = f"127.0.0.1:{node.management_port}"
+    options = ["--broker", node.url(node.admin, node.admin), "--management", f"http://{management}"]
+    assert main(["hub", "init", vhost, *options, *NAMES]) == 0
+    password = read_settings(HubSettings, Path(vhost, "carol.invitation")).password
+    api = ManagementAPI(f"http://{vhost}.carol:{quote(password)}@{management}")
+    url = user_login(f"{vhost}/north.invitation")[1]
+    network = Network(url, Assignment(14, "alice", "token", {"north": "north"}), ["north"])
+    actors = Actors()
+    try:
+        with wrapped_transports(network.connect):
+            actors.make("north", {"probe": Probe()}).start()
+        queues = api.get("queues", vhost)
+        assert {each["arguments"].get("x-rml-label") for each in queues} == {"run 14 of alice"}
+        names = node.list_connections(vhost)
+        assert ["for run 14 of alice" in json.dumps(each) for each in names] == [True, True]
+    finally:
+        actors.stop()
+        node.delete_vhost(vhost)

@@ -1,0 +1,160 @@
+"""The file of a standing machine while it changes, and the reports of a run's process."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from roleml.core.builders.errors import ConfigError
+from roleml.hub.at_hub import program as standing
+from roleml.hub.common.messages import Activity, from_mapping
+from roleml.hub.execution import activity
+from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.supervisor import Supervisor
+from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
+from roleml.shared.usage import CommandError
+
+URL = "amqp://north@127.0.0.1:1"
+
+
+@pytest.fixture
+def stood_by(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    monkeypatch.setattr(standing, "_stand_by", stand_by := Mock())
+    return stand_by
+
+
+def test_a_device_follows_its_file_and_keeps_its_settings_while_that_is_wrong_or_empty(
+    stood_by: Mock, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    file = tmp_path / "device.yaml"
+    file.write_text(f"broker: {URL}\nmax_runs: 1")
+    standing.run_device(file, labels=["gpu"])
+    name, _, settings, *_ = stood_by.call_args.args
+    assert (name, settings()) == ("north", DeviceSettings(URL, max_runs=1, name="north", labels=["gpu"]))
+    for changed, (text, max_runs) in enumerate(
+        [("max_runs: 2", 2), ("max_runs: 0", 2), ("", 2), ("{}", 4)], 1
+    ):
+        file.write_text(text)
+        os.utime(file, (changed, changed))
+        assert [settings().max_runs, settings().max_runs] == [max_runs] * 2
+    file.unlink()
+    assert settings().labels == ["gpu"]
+    assert sum(each.startswith("pausing until") for each in caplog.messages) == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["works_for: [bob", "work_for: [bob]", "hours:", "hours: []", "data: absent", "# nothing", "", None],
+)
+def test_a_machine_pauses_while_its_changed_file_is_invalid(
+    stood_by: Mock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str | None
+) -> None:
+    monkeypatch.setattr(standing, "SAVING_S", 0)
+    (file := tmp_path / "device.yaml").write_text("works_for: [alice]\nmin_free_mb: 0")
+    standing.run_device(file, broker=URL)
+    name, url, settings, *_, fault = stood_by.call_args.args
+    parts = Supervisor(name, url, tmp_path, settings, fault)
+    assert parts.paused() == ""
+    file.write_text(text or "")
+    os.utime(file, (1, 1))
+    if text is None:
+        file.unlink()
+    assert (parts.paused(), settings().works_for) == ("its file of settings is invalid", ["alice"])
+    file.write_text("works_for: [bob]\nmin_free_mb: 0")
+    assert (parts.paused(), settings().works_for) == ("", ["bob"])
+
+
+@pytest.mark.parametrize("empty", ["", " []", " null", "\n#  - alice"])
+def test_an_empty_list_admits_nobody(tmp_path: Path, empty: str) -> None:
+    (file := tmp_path / "file.yaml").write_text(f"works_for:{empty}")
+    assert read_settings(DeviceSettings, file, works_for=None).works_for == []
+    file.write_text(f"users:{empty}\ndevices:{empty}\nadmins: [carol]")
+    hub = read_settings(HubSettings, file)
+    assert (hub.is_user("alice"), hub.is_user("carol"), hub.is_device("north")) == (False, True, False)
+
+
+def test_a_device_cannot_have_the_name_of_a_part_of_the_hub(stood_by: Mock) -> None:
+    with pytest.raises(CommandError, match="a device cannot be named server"):
+        standing.run_device(None, broker=URL, name="server")
+
+
+def test_the_hub_is_a_machine_with_the_limits_of_its_file(stood_by: Mock) -> None:
+    standing.run_hub(None, broker=URL, max_runs=7, users=["alice"])
+    name, _, settings, *_ = stood_by.call_args.args
+    assert (name, settings()) == ("hub", DeviceSettings(URL, max_runs=7, name="hub"))
+
+
+def test_without_a_list_everybody_is_a_user_and_all_others_are_devices() -> None:
+    names, listed = ["alice", "carol", "north", "south"], HubSettings(users=["alice"], admins=["carol"])
+    assert [list(filter(each.is_user, names)) for each in (HubSettings(), listed)] == [names, names[:2]]
+    found = [list(filter(each.is_device, names)) for each in (listed, replace(listed, devices=["north"]))]
+    assert found == [["north", "south"], ["north"]]
+
+
+@pytest.mark.parametrize(
+    ("given", "error"),
+    [({"script": "absent.py"}, "absent.py does not exist"), ({"data": "absent"}, "absent does not exist"),
+     ({"trusts": {"alice": "abc"}}, "64 hexadecimal digits"), ({"hours": ["often"]}, "expected days, times")],
+)  # fmt: skip
+def test_a_missing_path_and_a_wrong_key_or_period_are_refused(given: Any, error: str) -> None:
+    with pytest.raises((CommandError, ConfigError), match=error):
+        read_settings(DeviceSettings, None, **given)
+
+
+def reports(
+    monkeypatch: pytest.MonkeyPatch, file: Path, *usage: tuple[float, float]
+) -> tuple[int, list[Activity]]:
+    """Let a process with a handler and 100 MB report every two seconds. Return its exit code and reports."""
+    clock = iter(range(10, 99, 2))
+    monkeypatch.setattr(activity, "time", SimpleNamespace(monotonic=clock.__next__, sleep=lambda _: None))
+    monkeypatch.setattr(activity, "_usage", iter(usage).__next__)
+    monkeypatch.setattr(activity, "os", SimpleNamespace(write=os.write, _exit=sys.exit))
+    with file.open("wb") as pipe:
+        reporter = Reporter(pipe.fileno(), 100)
+        report = {
+            "actor": "a",
+            "waiting_for": [],
+            "roles": {"r": {"durations": {}}},
+            "running": {"r": {"t": 99}},
+        }
+        reporter.actors.append(SimpleNamespace(report=lambda: report))
+        with pytest.raises(SystemExit) as ended:
+            reporter._watch()
+    return ended.value.code, [
+        from_mapping(Activity, json.loads(line)) for line in file.read_text().splitlines()
+    ]
+
+
+def test_a_process_reports_its_idle_time_until_it_needs_too_much_memory(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    code, told = reports(monkeypatch, tmp_path / "pipe", (5, 1), (5, 1), (5, 100), (7, 1), (7, 1), (7, 101))
+    assert (code, [each.idle_s for each in told]) == (1, [2, 4, 0, 2, 2])
+    assert (told[-1].state, told[-1].error) == (
+        "failed",
+        "the run needs 101 MB of memory, and may use 100 MB",
+    )
+
+
+def test_a_process_without_a_supervisor_kills_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    system = Mock(write=Mock(side_effect=BrokenPipeError), getpid=lambda: 7)
+    monkeypatch.setattr(activity, "os", system)
+    Reporter(-1, None).leave(0)
+    system.killpg.assert_called_once_with(7, signal.SIGKILL)
+
+
+def test_the_usage_of_a_process_includes_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(activity, "sys", SimpleNamespace(platform="linux"))
+    monkeypatch.setattr(activity, "time", SimpleNamespace(process_time=lambda: 1.0))
+    monkeypatch.setattr(activity, "resource", Mock(getrusage=lambda _: SimpleNamespace(ru_maxrss=1000)))
+    monkeypatch.setattr(activity, "_children", lambda _: [(2.0, 3_000_000)])
+    assert activity._usage() == (3.0, 4.024)

@@ -1,0 +1,109 @@
+"""The schema from a study of all devices, compared with that of their rows in one table."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml.hub.at_user.schema_study import has_noise, schema_from_study, study_options
+from roleml.library.data.data import read
+from roleml.library.statistics.roles import StatisticsServer
+from roleml.shared.usage import CommandError
+from tests.library.analytics.clinics import Clinics, patients, together, with_classes
+
+pytestmark = pytest.mark.slow
+
+
+def tables() -> list[dict[str, Any]]:
+    """Return two tables, of which only the second has the ward z and the class C."""
+    first, second = with_classes(patients(60, 1), 1), with_classes(patients(80, 2), 0, 2)
+    second["ward"][:20] = "z"
+    return [first, second]
+
+
+def studied(own: list[dict[str, Any]], min_count: int = 1, **options: Any) -> dict[str, Any]:
+    reading = study_options(options, min_count)
+    study = Clinics(
+        StatisticsServer({"min_count": reading.pop("min_count")}), own, **{"target": False, **reading}
+    )
+    try:
+        return schema_from_study(study.run(), options)
+    finally:
+        study.actors.stop()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"target": "risk"},
+        {"target": "Age", "columns": ["ward", "sugar"], "types": {"ward": list("zedcba")}},
+        {"target": ["age", "sugar"], "task": "regression", "ignore": ["risk"]},
+        {"target": "risk", "classes": list("CBA"), "ignore": ["ward"]},
+    ],
+)
+def test_the_schema_is_that_of_all_rows_in_one_table(options: dict[str, Any]) -> None:
+    own = tables()
+    if "task" in options:
+        own = [{**each, "sugar": np.nan_to_num(each["sugar"], nan=5.5)} for each in own]
+    found, pooled = (
+        studied(own, **options),
+        read(together(own), test=0, validation=0, **options).schema.to_dict(),
+    )
+    for mine, theirs in zip(found.pop("inputs"), pooled.pop("inputs"), strict=True):
+        assert mine == theirs | {key: pytest.approx(theirs[key], rel=1e-6) for key in ("mean", "std")}
+    for key in ("target_mean", "target_std"):
+        assert found.pop(key) == pytest.approx(pooled.pop(key), rel=1e-6)
+    assert found == pooled
+
+
+def test_columns_that_not_all_devices_can_show_are_named_and_left_out(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    own = tables()
+    own[0]["ward"][0], own[0]["weight"] = "rare", own[0]["age"] + 0.5
+    for each in own:  # the mean of this column would reveal its one other value, so the study hides it
+        each["stage"] = np.append(np.full(len(each["age"]) - 1, 3.0), 4)
+    inputs = {each["name"]: each for each in studied(own, 5, target="risk")["inputs"]}
+    assert (sorted(inputs), inputs["ward"]["categories"]) == (
+        ["age", "stage", "sugar", "ward"],
+        list("abcdez"),
+    )
+    assert inputs["stage"]["mean"] == pytest.approx(3, abs=0.6)
+    assert "'weight' is not used: it has no values at c1" in caplog.text
+    assert "rare categories of 'ward' count as missing" in caplog.text
+
+
+def test_the_study_keeps_the_secure_sum_and_the_reading_of_the_training() -> None:
+    updates = ["delta", {"secure-sum": {"threshold": 3, "bits": 16}}]
+    options = {
+        "data": "patients",
+        "target": "y",
+        "model": "mlp",
+        "missing": [-9],
+        "test": 0.3,
+        "group": "stay",
+        "updates": updates,
+    }
+    assert study_options(options, 7) == {
+        **{key: options[key] for key in ("data", "target", "missing")},
+        "ignore": ["stay"],
+        "updates": [{"secure-sum": {"threshold": 3}}],
+        "min_count": 7,
+    }
+    assert [has_noise(each) for each in (options, {"epsilon": 1}, {"updates": [{"noise": {}}]})] == [
+        False,
+        True,
+        True,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [({}, "name its 'target'"), ({"target": "y", "text": "note"}, "only describes tables"),
+     ({"target": "y", "task": "multilabel"}, "labels in lists")],
+)  # fmt: skip
+def test_data_that_a_study_cannot_describe_need_a_schema(options: dict[str, Any], error: str) -> None:
+    with pytest.raises(CommandError, match=f"{error}.*schema: !include"):
+        study_options(options, 5)

@@ -1,0 +1,136 @@
+"""Runs and devices in words, and what a user sees of a schedule."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.common.messages import HUB, Activity, CheckIn, DeviceView, Overview, RunView
+from roleml.hub.common.status_text import (
+    device_table,
+    explain_state,
+    progress_cells,
+    run_table,
+    state_and_refusals,
+    status_lines,
+)
+from roleml.library.conductor.fleet import FleetOptions
+
+RUN = RunView(
+    7, "alice", "study", "running", "", "round 2/6", {"loss": 1.5, "val_accuracy": 0.91234}, 65,
+    {"c1": "north", "c2": "south"}, 1, {"south": "offline"},
+)  # fmt: skip
+QUEUED = RunView(12, "bob", "x", "queued", "other runs come first")
+NORTH = DeviceView("north", "busy", "run 7", ["gpu", "eu"], "0.4")
+
+
+def test_the_facts_of_a_run_prefer_its_accuracy() -> None:
+    assert progress_cells(RUN) == ["round 2/6", "val_accuracy 0.9123", "1 of 2 devices", "1:05"]
+    assert progress_cells(replace(RUN, metrics={"loss": 1.5, "f1": 1}))[1] == "loss 1.5"
+    assert progress_cells(QUEUED) == [""] * 4
+
+
+def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
+    assert run_table([RUN, QUEUED]) == [
+        "ID  WHO    NAME   STATE    PROGRESS   METRIC               DEVICES         TIME",
+        "7   alice  study  running  round 2/6  val_accuracy 0.9123  1 of 2 devices  1:05",
+        "    waiting for south (offline)",
+        "12  bob    x      queued",
+        "    queued: other runs come first",
+    ]
+    assert run_table([]) == ["no runs; 'roleml submit FILE' queues one"]
+
+
+def test_the_status_has_the_devices_and_only_open_runs() -> None:
+    table, ended = (
+        ["DEVICE  LABELS  VERSION  STATE", "north   gpu,eu  0.4      busy   run 7"],
+        replace(RUN, state="failed"),
+    )
+    assert status_lines(Overview("alice", [ended], [NORTH])) == table
+    assert status_lines(Overview("alice", [ended, QUEUED], [NORTH])) == [*table, "", *run_table([QUEUED])]
+    assert device_table([]) == ["no devices; 'roleml join' adds this machine"]
+
+
+def test_devices_with_one_reason_share_a_line_of_at_most_eight_names() -> None:
+    refusals = dict.fromkeys("abcdefghij", "no") | {"k": "never"}
+    stopped = replace(RUN, state="stopped", reason="by bob", refusals=refusals)
+    lines = ["stopped by bob", "a, b, c, d, e, f, g, h and 2 more: no", "k: never"]
+    assert state_and_refusals(stopped) == lines
+    assert explain_state(stopped) == [*lines, "not yet ended on south (offline)"]
+
+
+def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedule, Ticket]:
+    """Return a schedule whose only run began at 10, and whose machines have checked in at 20."""
+    schedule = Schedule(0)
+    ticket = Ticket(1, "alice", "study", "", FleetOptions(), ["c1"], "t", "running", began=10)
+    schedule.tickets[1], ticket.hosts = ticket, {"c1": "north"}
+    schedule.check_in(HUB, CheckIn(parts={"t": server}), 20)
+    schedule.check_in("north", CheckIn("0.4", ["gpu"], paused=paused, parts={"t": north}), 20)
+    return schedule, ticket
+
+
+@pytest.mark.parametrize(
+    ("north", "text", "hangs"),
+    [
+        (Activity(), "starting", False),
+        (Activity("running"), "working", False),
+        (Activity("running", handler="a.b", for_s=9, usual_s=8), "working for 9 s", False),
+        (Activity("running", handler="a.b", for_s=900, usual_s=8), "working for 15 min, usually 8 s", False),
+        (Activity("running", idle_s=60), "seems to hang: its process has been idle for 60 s", True),
+        (Activity("running", handler="a.b", usual_s=40, idle_s=79), "working for 0 s", False),
+        (Activity("running", "", [], "a.b", 0, 40, 80), "seems to hang: a.b has been idle for 80 s", True),
+    ],
+)
+def test_a_run_says_what_an_awaited_device_does(north: Activity, text: str, hangs: bool) -> None:
+    view = run_view(*running(Activity("running", waits_for=["c1"]), north), 25)
+    assert (view.waiting, view.hanging, view.seconds, view.present) == (
+        {"north": text},
+        ["north"] * hangs,
+        15,
+        1,
+    )
+
+
+def test_a_run_waits_only_for_devices_that_are_called_starting_or_away() -> None:
+    works = Activity("running")
+    assert run_view(*running(works, works), 25).waiting == {}
+    assert run_view(*running(works, Activity()), 25).waiting == {"north": "starting"}
+    schedule, ticket = running(works, works, "it works sun")
+    assert run_view(schedule, ticket, 25).waiting == {"north": "paused: it works sun"}
+    ticket.waits = False
+    assert run_view(schedule, ticket, 25).waiting == {}
+
+
+def test_an_absent_machine_does_not_count_as_hanging() -> None:
+    schedule, ticket = running(Activity("running"), Activity("running", idle_s=99))
+    schedule.lose("north", 21)
+    view = run_view(schedule, ticket, 25)
+    assert (view.waiting, view.hanging, view.present) == ({"north": "offline for 5 s"}, [], 0)
+    del schedule.members[HUB]
+    assert run_view(schedule, ticket, 25).waiting == {HUB: "offline"}
+
+
+def test_an_ended_run_keeps_its_last_state_and_names_the_machines_that_still_have_it() -> None:
+    schedule, ticket = running(Activity("running", position="round 2"), Activity("running"))
+    schedule.end(ticket, "stopped", "by alice", 30)
+    schedule.check_in(HUB, CheckIn(), 31)
+    view = run_view(schedule, ticket, 99)
+    assert (view.position, view.seconds, view.present) == ("round 2", 20, 1)
+    assert (view.waiting, view.undecided) == ({"north": "stopping"}, [])
+
+
+def test_a_device_names_only_the_runs_that_the_user_may_see() -> None:
+    schedule, _ = running(Activity(), Activity())
+    for name, paused in (("lab10", ""), ("lab2", "it works sun"), ("lab3", "")):
+        schedule.check_in(name, CheckIn(paused=paused), 20)
+    schedule.lose("lab3", 21)
+    assert device_views(schedule, [1], 27) == [
+        DeviceView("lab2", "paused", "it works sun"),
+        DeviceView("lab3", "offline", "for 7 s"),
+        DeviceView("lab10", "free"),
+        DeviceView("north", "busy", "run 1", ["gpu"], "0.4"),
+    ]
+    assert device_views(schedule, [], 27)[-1] == DeviceView("north", "busy", "", ["gpu"], "0.4")

@@ -1,0 +1,323 @@
+"""The supervisor of a machine's parts, with stand-ins for its processes and its clock."""
+
+from __future__ import annotations
+
+import errno
+import json
+import logging
+import signal
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from roleml.hosting.foreground import NO_BROKER
+from roleml.hub.common.checksums import machine_secret
+from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.common.submission import Study, Submission
+from roleml.hub.execution import supervisor as module
+from roleml.hub.execution.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
+from roleml.hub.site_rules.proposal import Use
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.run import Run
+
+URL = "amqp://north:secret@127.0.0.1:1/study"
+ONE, TWO = Assignment(1, "alice", "one", {"client1": "north"}), Assignment(2, "bob", "two", {"a": "north"})
+
+
+class Process:
+    def __init__(self, pid: int, output: Any, environment: dict[str, str], folder: str) -> None:
+        self.pid, self.environment, self.folder = pid, environment, Path(folder)
+        self.write, self.print = output
+        self.exit_code: int | None = None
+        self.signals: list[int] = []
+
+    def send_signal(self, number: int) -> None:
+        self.signals.append(number)
+
+    def report(self, state: str, **fields: Any) -> None:
+        self.write(json.dumps(asdict(Activity(state, **fields))).encode() + b"\n")
+
+
+class Machine:
+    """The processes, the clock, the disk and the broker of a supervisor."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.now, self.free = folder, 1000.0, 1e12
+        self.settings = DeviceSettings(name="north", broker=URL)
+        self.started: list[Process] = []
+        self.deleted: list[Any] = []
+        self.stops: list[float] = []
+        self.error: Exception | None = None
+
+    def begin(self, *runs: Assignment, name: str = "north") -> None:
+        self.parts = Supervisor(name, URL, self.folder, lambda: self.settings)
+        self.want(*runs)
+
+    def want(self, *runs: Assignment) -> None:
+        self.parts.want([(each, each.token.encode()) for each in runs])
+        self.parts.tend()
+
+    def after(self, seconds: float) -> None:
+        self.now += seconds
+        self.parts.tend()
+
+    def end(self, code: int) -> None:
+        self.started[-1].exit_code = code
+        self.after(0)
+
+    def run(self, name: str, command: list[str], **options: Any) -> Process:
+        if self.error:
+            raise self.error
+        self.started.append(Process(len(self.started), **options))
+        return self.started[-1]
+
+    def stop(self, seconds: float) -> None:
+        self.stops.append(seconds)
+
+    def delete(self, _: object, *names: Any) -> None:
+        if self.error:
+            raise self.error
+        self.deleted.append(names)
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
+    machine = Machine(tmp_path)
+    monkeypatch.setattr(module, "Children", lambda: machine)
+    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: machine.now))
+    monkeypatch.setattr(module, "delete_actors", machine.delete)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=machine.free))
+    monkeypatch.setattr("os.killpg", lambda pid, number: machine.started[pid].send_signal(number))
+    yield machine
+    monkeypatch.undo()
+
+
+def test_nothing_is_removed_before_the_hub_has_answered(machine: Machine) -> None:
+    (machine.folder / "parts" / "one").mkdir(parents=True)
+    Supervisor("north", URL, machine.folder, lambda: machine.settings).tend()
+    assert (machine.folder / "parts" / "one").exists()
+
+
+def test_a_process_gets_its_job_in_files_and_the_password_only_in_its_environment(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(machine.folder)
+    monkeypatch.setenv("ROLEML_BROKER", "embedded://")
+    machine.settings = replace(machine.settings, threads=3, environment={"ROLEML_KEYS": "keys"})
+    machine.begin(ONE)
+    machine.after(5)
+    (process,), results = machine.started, machine.folder / "runs" / "1"
+    job = from_mapping(Job, json.loads((process.folder / JOB).read_text()))
+    assert job == Job(
+        ONE, replace(machine.settings, broker=None), str(results), machine_secret(machine.folder)
+    )
+    assert ((process.folder / SUBMISSION).read_bytes(), results.is_dir()) == (b"one", True)
+    names = [BROKER, "ROLEML_BROKER", "ROLEML_KEYS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"]
+    assert list(map(process.environment.get, names)) == [URL, None, str(Path.cwd() / "keys"), "3", "3"]
+
+
+def test_the_last_whole_report_counts_and_other_output_is_logged(
+    machine: Machine, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "roleml.hub")
+    machine.begin(ONE)
+    machine.started[0].write(b'{"position": "1"}\n{"position": "2"}\n{"posit')
+    assert machine.parts.activities() == {"one": Activity(position="2")}
+    machine.started[0].write(b'ion": "3"}\n')
+    assert machine.parts.activities() == {"one": Activity(position="3")}
+    machine.started[0].print(b"a\nb\n")
+    logged = [each.message for each in caplog.records if each.name == "roleml.hub"]
+    assert logged == ["run 1 of alice has the process 0", "run 1 | a", "run 1 | b"]
+
+
+@pytest.mark.parametrize(
+    ("state", "silent_s", "idle_s"), [("running", 5, 2), ("running", 6, 8), ("starting", 6, 2)]
+)
+def test_the_silence_of_a_running_process_counts_as_idle(
+    machine: Machine, state: str, silent_s: float, idle_s: float
+) -> None:
+    machine.begin(ONE)
+    machine.started[0].report(state, idle_s=2)
+    machine.after(silent_s)
+    assert machine.parts.activities() == {"one": Activity(state, idle_s=idle_s)}
+
+
+@pytest.mark.parametrize(
+    ("state", "code", "after"),
+    [("failed", 1, "failed"), ("finished", 0, "finished"), ("failed", NO_BROKER, "starting"),
+     ("finished", NO_BROKER, "finished"), ("running", -9, "starting")],
+)  # fmt: skip
+def test_a_process_has_a_successor_unless_it_has_finished_or_failed_by_its_own_fault(
+    machine: Machine, state: str, code: int, after: str
+) -> None:
+    machine.begin(ONE)
+    machine.started[0].report(state, position="round 2")
+    assert machine.parts.activities()["one"].state == state.replace("failed", "running")
+    machine.started[0].write(b"{half a line")
+    machine.end(code)
+    assert machine.parts.activities() == {"one": Activity(after, position="round 2")}
+    assert machine.started[0].signals == [signal.SIGKILL]  # for the processes that it has started
+    machine.after(0.5)
+    assert len(machine.started) == 1
+    machine.after(0.5)
+    assert len(machine.started) == 1 + (after == "starting")
+    if after == "starting":
+        machine.started[1].report("running")
+        assert machine.parts.activities() == {"one": Activity("running")}
+
+
+@pytest.mark.parametrize(
+    ("code", "lives_s", "error"),
+    [(-9, 599, "its process died 5 times (SIGKILL)"), (0, 1, "its process died 5 times (exit code 0)"),
+     (-9, 600, ""), (NO_BROKER, 1, "")],
+)  # fmt: skip
+def test_a_part_fails_when_five_processes_in_a_row_die_early(
+    machine: Machine, code: int, lives_s: float, error: str
+) -> None:
+    machine.begin(ONE)
+    for _ in range(5):
+        assert machine.parts.activities()["one"].error == ""
+        machine.after(lives_s)
+        machine.end(code)
+        machine.after(1)
+    assert (machine.parts.activities()["one"].error, len(machine.started)) == (error, 5 if error else 6)
+
+
+@pytest.mark.parametrize(("name", "patience_s"), [("north", 2), (HUB, 20)])
+def test_an_ended_run_is_told_then_killed_and_leaves_before_the_next_begins(
+    machine: Machine, name: str, patience_s: float
+) -> None:
+    machine.begin(ONE, name=name)
+    machine.want(TWO)
+    machine.after(patience_s)
+    assert [each.signals for each in machine.started] == [[END]]
+    machine.after(0.5)
+    assert [each.signals for each in machine.started] == [[END, signal.SIGKILL]]
+    machine.end(-9)
+    assert machine.started[0].folder.exists()
+    machine.after(0)
+    assert list(machine.parts.activities()) == ["two"]
+    assert [each.folder.exists() for each in machine.started] == [False, True]
+
+
+def test_a_changed_assignment_gets_a_new_process(machine: Machine) -> None:
+    machine.begin(ONE)
+    machine.want(replace(ONE, waits=False))
+    assert machine.started[0].signals == [signal.SIGTERM]
+    machine.end(143)
+    machine.after(1)
+    machine.after(100)
+    job = json.loads((machine.started[1].folder / JOB).read_text())
+    assert (job["assignment"]["waits"], machine.started[1].signals) == (False, [])
+
+
+def test_changed_rules_get_a_new_process(machine: Machine) -> None:
+    machine.begin(ONE)
+    machine.settings = replace(machine.settings, labels=["gpu"])
+    machine.after(1)
+    assert machine.started[0].signals == []
+    machine.settings = replace(machine.settings, min_count=10)
+    machine.after(1)
+    assert machine.started[0].signals == [signal.SIGTERM]
+
+
+def test_a_full_disk_pauses_a_run_and_is_not_its_fault(machine: Machine) -> None:
+    machine.free = 200e6
+    machine.begin(ONE)
+    machine.free -= 1
+    assert machine.parts.paused() == "its disk has less than 200 MB free"
+    machine.started[0].report("failed", error="no space")
+    machine.end(1)
+    machine.after(10)
+    assert (len(machine.started), machine.parts.activities()) == (1, {"one": Activity()})
+    machine.free = 1e9
+    machine.after(0)
+    machine.free = 0
+    machine.after(0)
+    assert machine.started[1].signals == [signal.SIGTERM]
+
+
+def test_a_machine_is_paused_outside_of_its_hours(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DeviceSettings, "is_free", lambda *_: False)
+    machine.settings = replace(machine.settings, hours=["sat", "sun"])
+    machine.begin(ONE)
+    assert (machine.parts.paused(), machine.started) == ("it works sat, sun", [])
+
+
+def test_a_machine_has_no_more_processes_than_its_file_allows(machine: Machine) -> None:
+    machine.settings = replace(machine.settings, max_runs=1)
+    machine.begin(ONE, TWO)
+    machine.end(-9)
+    machine.after(1)
+    assert [each.folder.name for each in machine.started] == ["one", "one"]
+
+
+def test_a_process_that_cannot_start_fails_its_part(machine: Machine) -> None:
+    machine.error = OSError(errno.EIO, "broken")
+    machine.begin(ONE)
+    machine.parts.close()
+    assert machine.parts.activities() == {"one": Activity("failed", "broken")}
+
+
+def test_closing_ends_the_processes_with_their_children(machine: Machine) -> None:
+    machine.begin(ONE, TWO)
+    machine.parts.close()
+    assert (machine.stops, [each.signals for each in machine.started]) == ([2], [[signal.SIGKILL]] * 2)
+
+
+def test_the_queues_of_an_earlier_process_are_deleted_once_the_broker_answers(machine: Machine) -> None:
+    folder = machine.folder / "parts" / "old"
+    folder.mkdir(parents=True)
+    (folder / DECLARED).write_text("a trainer \na trainer done\na native \nb hal")
+    machine.error = MsgConnectionError("away")
+    machine.begin()
+    machine.error = None
+    machine.after(59)
+    assert folder.exists()
+    machine.after(1)
+    assert machine.deleted == [({"a": {"trainer", "native"}}, {(("a", "trainer"), "done")})]
+    assert not folder.exists()
+
+
+def test_the_record_gets_the_bytes_of_all_processes_and_its_owner_needs_no_hub_to_stop_them(
+    machine: Machine,
+) -> None:
+    record, sent = SiteRecord(machine.folder), Submission.of(Study("study", {}, []))
+    record.verdict(ONE, sent, Use(), asks=False)
+    machine.parts = Supervisor("north", URL, machine.folder, lambda: machine.settings, record=record)
+    machine.want(ONE)
+    for nbytes in (100, 105, 200, 210):
+        machine.started[0].report("running", nbytes=nbytes)
+        machine.after(11)
+    machine.end(-9)
+    machine.after(2)
+    machine.started[1].report("running", nbytes=7)
+    SiteRecord(machine.folder).stop(1)
+    machine.after(0)
+    assert machine.started[1].signals == [END]
+    machine.end(0)
+    machine.after(5)
+    assert [each.nbytes for each in record.lines() if each.event == "sent"] == [100, 200, 210, 217]
+    assert (len(machine.started), record.runs()[0].state) == (2, "stopped")
+
+
+@pytest.mark.parametrize(("has_ended", "servers"), [(False, 1), (True, 0)])
+def test_a_run_that_has_ended_without_a_server_gets_a_last_one(
+    machine: Machine, has_ended: bool, servers: int
+) -> None:
+    machine.begin(ONE, name=HUB)
+    with Run.begin(machine.folder / "runs" / "1") as run:
+        killed = (run.folder / "run.json").read_bytes()
+    if not has_ended:
+        (run.folder / "run.json").write_bytes(killed)
+    machine.begin(name=HUB)
+    assert (machine.folder / "parts" / "one" / module.STOPPED).exists() == bool(servers)
+    machine.end(-9)
+    machine.after(5)
+    assert (len(machine.started) - 1, list(machine.folder.glob("parts/*"))) == (servers, [])

@@ -1,0 +1,127 @@
+"""The censor of the texts that leave a device."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import roleml.hub.site_rules.policy
+import roleml.library.data.data
+import roleml.library.secure.client  # noqa: F401  # the censor knows the phrases of imported modules
+from roleml.core.role.types import Message
+from roleml.hub.common.messages import Activity, CheckIn
+from roleml.hub.site_rules import censor as module
+from roleml.hub.site_rules.censor import Censor, public_check_in
+from roleml.messaging.codec import Codec
+from roleml.messaging.envelope import Answer, Envelope, Kind
+
+OF_DATA = "line 7 of /srv/ward 3/a.csv has {!r} in the column 'age', which is not a number"
+
+
+@pytest.fixture
+def censor(monkeypatch: pytest.MonkeyPatch) -> Censor:
+    monkeypatch.setattr(module, "headings", {"age"})
+    return Censor(["north", "trainer"], {"/srv/ward 3/a.csv": "patients"}, ["Smith", "weight"])
+
+
+@pytest.mark.parametrize(
+    "cell",
+    ["Smith", "O'Neil", "yes", "loss", "987654.321", "张伟", "a', 'b", "the threshold is 12", "++", "x\ny"],
+)
+def test_a_message_keeps_its_column_and_its_fault_without_the_cell(censor: Censor, cell: str) -> None:
+    expected = "line … of patients has '…' in the column 'age', which is not a number"
+    assert censor.text(OF_DATA.format(cell)) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("north/trainer raised KeyError: 987654", "north/trainer raised KeyError: …"),
+        ("BillingError: Smith [1.5, 2.5] /home/bob/x", "…"),
+        ("the threshold is 2 of 5; the least is 3", "the threshold is 2 of 5; the least is 3"),
+        ("Smith: the threshold is 2", "…: the threshold is …"),
+        ("a.csv has no column 'weight'", "patients has no column 'weight'"),
+        ("ValueError: weight is not allowed here", "ValueError: weight is not allowed here"),
+        ("ValueError: Jones is not allowed here", "ValueError: … is not allowed here"),
+        ("ValueError: +++ 💊", "ValueError: …"),
+        ("the threshold is *", "the threshold is …"),  # the source has this text, but it is not a word
+    ],
+)
+def test_only_known_phrases_and_public_names_pass(censor: Censor, text: str, expected: str) -> None:
+    assert censor.text(text) == expected
+
+
+def test_signed_code_keeps_its_own_words_but_no_path_and_no_cell_from_the_library() -> None:
+    censor = Censor(lenient=True)
+    assert censor.text("my loss is 3 in /home/bob/app.py") == "my loss is 3 in …/app.py"
+    assert "Smith" not in censor.text(OF_DATA.format("Smith"))
+
+
+def test_signed_code_may_use_a_phrase_of_a_module_that_reads_no_cells() -> None:
+    text = "a background job failed in MyTrainer at step 17"
+    assert Censor(lenient=True).text(text) == text
+
+
+def logged(censor: Censor, text: str) -> str:
+    """Return the text of a log line as it leaves the device."""
+    codec = Codec(usual=Message)
+    envelope = Envelope(Kind.EVENT, "1", ("north", "actor"), ("hub", ""), "log")
+    sent = codec.decode(censor.body(envelope, codec.encode(Message({"records": [{"text": text}]}))))
+    (record,) = sent.args["records"]
+    return record["text"]
+
+
+def test_a_log_line_leaves_without_the_remains_of_its_traceback(censor: Censor) -> None:
+    text = "a background job failed\nTraceback (most recent call last):\n  File 'a.py'\nKeyError: 'Smith'"
+    assert logged(censor, text) == "a background job failed (the device's own log has the rest)"
+
+
+def test_a_complete_log_line_does_not_refer_to_the_log_of_the_device(censor: Censor) -> None:
+    assert logged(censor, "a background job failed") == "a background job failed"
+
+
+def test_signed_code_keeps_the_traceback_of_a_log_line_without_its_folders() -> None:
+    text = "my job failed\nTraceback (most recent call last):\n  File '{}/a.py'\nKeyError: 'mine'"
+    assert logged(Censor(lenient=True), text.format("/home/bob")) == text.format("…")
+
+
+def test_the_owner_reads_the_whole_error(censor: Censor, capsys: pytest.CaptureFixture[str]) -> None:
+    assert censor.error("KeyError: 'Smith'") == "KeyError: '…' (the device's own log has the rest)"
+    assert "KeyError: 'Smith'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("kind", "role", "channel", "answer", "content"),
+    [
+        (Kind.RESULT, "trainer", "train", Answer.FAILURE, ("failed", "Smith", "KeyError", "File Smith")),
+        (Kind.EVENT, "actor", "log", None, Message({"records": [{"text": "Smith"}]})),
+        (Kind.RESULT, "actor", "get-warnings", Answer.VALUE, ["Smith"]),
+        (Kind.RESULT, "", "report", Answer.VALUE, {"last_failure": {"text": "Smith"}, "roles": {}}),
+        (
+            Kind.RESULT,
+            "",
+            "report",
+            Answer.VALUE,
+            {"last_failure": None, "roles": {"r": {"run": {"error": "Smith"}}}},
+        ),
+    ],
+)
+def test_each_kind_of_message_with_a_text_is_censored(
+    censor: Censor, kind: Kind, role: str, channel: str, answer: Any, content: Any
+) -> None:
+    codec, envelope = (
+        Codec(usual=Message),
+        Envelope(kind, "1", ("north", role), ("hub", ""), channel, answer=answer),
+    )
+    sent = repr(codec.decode(censor.body(envelope, codec.encode(content))))
+    assert ("Smith" in sent, "…" in sent) == (False, True)
+
+
+@pytest.mark.parametrize("path", ["/srv/ward 3/job.json", "/home/bob/job.json"])
+def test_a_check_in_has_no_local_paths(path: str) -> None:
+    text = f"cannot write {path}"
+    told = CheckIn(paused=text, verdicts={"t": text}, parts={"t": Activity(error=text)})
+    told = public_check_in(told, Path("/srv/ward 3"))
+    assert {told.paused, told.verdicts["t"], told.parts["t"].error} == {"cannot write …/job.json"}

@@ -1,0 +1,125 @@
+"""The keys that devices make themselves, on their way through the hub."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import re
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml.hub.common.messages import CheckIn
+from roleml.hub.site_rules.keyring import KeyDirectory, Keyring, fingerprint
+from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
+from roleml.library.secure.identity import read_identity, read_public
+from roleml.shared.usage import CommandError
+
+SITES = ["north", "south"]
+
+
+class Sites:
+    """A hub's directory, and devices that check in when they are told to."""
+
+    def __init__(self, folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+        self.folder, self.caplog, self.hub = folder, caplog, HubSettings()
+        self.directory, self.rings = KeyDirectory(folder / "keys.json"), {}
+
+    def settings(self, name: str, **more: Any) -> DeviceSettings:
+        return replace(DeviceSettings(folder=str(self.folder / name), name=name, sites=SITES), **more)
+
+    def check_in(self, name: str, **more: Any) -> str:
+        """Return the last line that the device has logged, if any."""
+        ring, settings = self.rings.setdefault(name, Keyring()), self.settings(name, **more)
+        told = CheckIn(**ring.told(settings))
+        self.directory.record(name, told.key)
+        self.caplog.clear()
+        ring.update(settings, self.directory.news_for(told, self.hub))
+        return "".join(self.caplog.messages[-1:])
+
+    def reinstall(self, name: str) -> str:
+        shutil.rmtree(self.folder / name)
+        del self.rings[name]
+        return self.check_in(name)
+
+    def accepted(self, name: str) -> dict[str, bytes]:
+        return read_public(self.folder / name / "keys")
+
+
+@pytest.fixture
+def sites(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Sites:
+    caplog.set_level(logging.INFO, "roleml.hub")
+    found = Sites(tmp_path, caplog)
+    assert found.check_in("north") == "the fingerprint of all keys waits for south to join"
+    found.printed = [printed(found.check_in(name)) for name in ("south", "north")]
+    return found
+
+
+def printed(line: str) -> str:
+    return re.search(r"\w{4}(-\w{4}){9}", line)[0]
+
+
+def test_sites_print_the_same_fingerprint_and_keep_their_private_keys(sites: Sites) -> None:
+    digest = hashlib.sha256((sites.folder / "north/keys/public.txt").read_bytes()).hexdigest()[:40]
+    assert [each.replace("-", "") for each in sites.printed] == [digest] * 2
+    north, south = (read_identity(sites.folder / name / "keys", name) for name in SITES)
+    south.verify("north", north.sign(b"text"), b"text", "a text")
+    private = sites.folder / "north/keys/north.key"
+    assert private.stat().st_mode & 0o077 == 0
+    assert private.read_text().strip() not in (sites.folder / "keys.json").read_text()
+    assert (sites.check_in("north"), sites.rings["north"].refusal(SITES)) == ("", "")
+
+
+def test_restarts_change_no_key(sites: Sites) -> None:
+    sites.directory, sites.rings = KeyDirectory(sites.folder / "keys.json"), {}
+    assert printed(sites.check_in("north")) == sites.printed[0]
+
+
+def test_a_changed_key_needs_consent_even_after_a_restart(sites: Sites) -> None:
+    before, new = sites.accepted("north"), printed(sites.reinstall("south"))
+    del sites.rings["north"]
+    line = sites.check_in("north", accept_keys=sites.printed[0])
+    assert "(changed: south)" in line
+    assert line.endswith(f"accept_keys: {new}")
+    assert "the new signing key of south" in sites.rings["north"].refusal(SITES)
+    assert (sites.accepted("north"), sites.rings["north"].refusal(["north"])) == (before, "")
+    sites.check_in("north", accept_keys=new)
+    assert (sites.accepted("north"), sites.rings["north"].refusal(SITES)) == (sites.accepted("south"), "")
+
+
+def test_a_site_that_was_not_in_the_invitation_needs_consent(sites: Sites) -> None:
+    sites.check_in("west")
+    assert "(new: west)" in sites.check_in("north")
+    assert "west" in sites.rings["north"].refusal(["north", "west"])
+    sites.check_in("north", sites=[*SITES, "west"])
+    assert list(sites.accepted("north")) == [*SITES, "west"]
+
+
+def test_a_removed_site_cannot_return_with_another_key(sites: Sites) -> None:
+    sites.hub = HubSettings(devices=["north"])
+    line = sites.check_in("north")
+    assert "(removed: south)" in line
+    sites.check_in("north", accept_keys=printed(line))
+    sites.hub = HubSettings()
+    sites.reinstall("south")
+    del sites.rings["north"]
+    assert "(new: south)" in sites.check_in("north")
+    assert list(sites.accepted("north")) == ["north"]
+
+
+def test_a_device_takes_neither_its_own_key_nor_a_malformed_one_from_the_hub(sites: Sites) -> None:
+    before = sites.accepted("north")
+    offer = {"north": "0" * 64, "south": before["south"].hex(), "x:y\nwest": "1" * 64, "east": "zz"}
+    sites.rings["north"].update(sites.settings("north", accept_keys=fingerprint(offer)), offer)
+    assert (sites.accepted("north"), sites.rings["north"].refusal(offer)) == (before, "")
+
+
+def test_keys_that_cannot_be_used_end_the_start(sites: Sites) -> None:
+    with pytest.raises(CommandError, match="remove 'sites', or unset ROLEML_KEYS"):
+        Keyring().open(sites.settings("north", environment={"ROLEML_KEYS": "keys"}))
+    (sites.folder / "north/keys/north.key").write_text("12")
+    with pytest.raises(CommandError, match="are damaged; restore that folder"):
+        Keyring().open(sites.settings("north"))
