@@ -37,6 +37,8 @@ ClockKey = Annotated[
     Option(
         "with 'virtual', waiting takes no real time, and the same seed gives the same run",
         group=HelpGroup.DEVICES,
+        in_tests="used",
+        on_sites=False,
         absent_in_old_runs=True,
         copied_to_sweeps=False,
     ),
@@ -46,6 +48,7 @@ SeededNoiseKey = Annotated[
     Option(
         "with the virtual clock: the noise for privacy follows the seed, and so protects nothing",
         group=HelpGroup.DEVICES,
+        on_sites=False,
         absent_in_old_runs=True,
         copied_to_sweeps=False,
     ),

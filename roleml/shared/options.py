@@ -71,6 +71,10 @@ class Option:
     """False if a sweep over an earlier run must not copy the value from that run's recorded options."""
     for_statistics: bool = False
     """True if `federated.statistics` has this option too."""
+    on_sites: bool = True
+    """False if the option only describes a simulation. A run on real sites then names it in a note."""
+    in_tests: Literal["used", "unused", "refused"] = "unused"
+    """The treatment with `test_only`. A note names an unused option. Those `for_statistics` are used."""
     config_type: Any = None
     """The `value_types.Kind` that checks the value in a configuration, if the annotation cannot say it."""
     python_type: str | None = None

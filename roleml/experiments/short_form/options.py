@@ -37,6 +37,7 @@ class Training(DataOptions):
             "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as "
             "its name at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
             group=HelpGroup.USUAL,
+            in_tests="used",
         ),
     ] = None
     data: Annotated[
@@ -53,6 +54,7 @@ class Training(DataOptions):
             "arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for"
             " trees: max_depth and others",
             group=HelpGroup.MODEL,
+            in_tests="used",
         ),
     ] = None
     start_from: Annotated[
@@ -60,6 +62,7 @@ class Training(DataOptions):
         Option(
             "the folder of an earlier run, whose model is trained further",
             group=HelpGroup.MODEL,
+            in_tests="used",
             python_type="FilePath",
         ),
     ] = None
@@ -83,6 +86,7 @@ class Training(DataOptions):
         Option(
             "cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task",
             group=HelpGroup.MODEL,
+            in_tests="used",
         ),
     ] = None
     optimizer: Annotated[
@@ -114,6 +118,7 @@ class Training(DataOptions):
         Option(
             "your function for a test: evaluate(model, batches) returns metrics by name, or (loss, accuracy)",
             group=HelpGroup.MODEL,
+            in_tests="used",
             python_type="str | Callable[..., Any]",
         ),
     ] = None
@@ -122,6 +127,7 @@ class Training(DataOptions):
         Option(
             "a Python file with a loop over federated.rounds; each client runs it",
             group=HelpGroup.MODEL,
+            in_tests="refused",
             python_type="FilePath",
         ),
     ] = None
@@ -149,7 +155,12 @@ class Training(DataOptions):
     ] = None
     epsilon: Annotated[
         float | None,
-        Option("the budget of differential privacy for the run", group=HelpGroup.PRIVACY, above=0),
+        Option(
+            "the budget of differential privacy for the run",
+            group=HelpGroup.PRIVACY,
+            in_tests="refused",
+            above=0,
+        ),
     ] = None
     of: Annotated[
         Literal["clients", "records"],
@@ -178,7 +189,8 @@ class Training(DataOptions):
         ),
     ] = None
     scores: Annotated[
-        Sequence[str] | None, Option("further metrics to report, such as f1 and auc", group=HelpGroup.TESTING)
+        Sequence[str] | None,
+        Option("further metrics to report, such as f1 and auc", group=HelpGroup.TESTING, in_tests="used"),
     ] = None
     patience: Annotated[
         int | None,
@@ -187,13 +199,19 @@ class Training(DataOptions):
 
     device: Annotated[
         str | None,
-        Option("the torch device, such as cuda or auto", group=HelpGroup.RUNNING, changes_results=False),
+        Option(
+            "the torch device, such as cuda or auto",
+            group=HelpGroup.RUNNING,
+            in_tests="used",
+            changes_results=False,
+        ),
     ] = None
     workers: Annotated[
         int,
         Option(
             "the number of processes that share the clients",
             group=HelpGroup.RUNNING,
+            on_sites=False,
             minimum=1,
             changes_results=False,
             for_statistics=True,
@@ -205,6 +223,7 @@ class Training(DataOptions):
             "the number of clients whose small torch models train as one computation; the result differs "
             "by rounding",
             group=HelpGroup.RUNNING,
+            on_sites=False,
             minimum=1,
             changes_results=False,
         ),
@@ -214,6 +233,7 @@ class Training(DataOptions):
         Option(
             "make each simulated client an actor, which is slower",
             group=HelpGroup.RUNNING,
+            on_sites=False,
             changes_results=False,
         ),
     ] = False
@@ -222,6 +242,8 @@ class Training(DataOptions):
         Option(
             "a tracker for the run: mlflow, tensorboard or wandb",
             group=HelpGroup.OUTPUT,
+            in_tests="used",
+            on_sites=False,
             changes_results=False,
         ),
     ] = None
@@ -230,6 +252,8 @@ class Training(DataOptions):
         Option(
             "a folder for the state after each round, to resume the run",
             group=HelpGroup.RUNNING,
+            in_tests="refused",
+            on_sites=False,
             changes_results=False,
             python_type="FilePath",
         ),
@@ -239,6 +263,7 @@ class Training(DataOptions):
         Option(
             "continue from 'checkpoint'",
             group=HelpGroup.RUNNING,
+            on_sites=False,
             changes_results=False,
             copied_to_sweeps=False,
         ),
@@ -268,6 +293,7 @@ class Training(DataOptions):
         Option(
             "also test, at each client, a model that it has trained alone, and one trained on all data",
             group=HelpGroup.TESTING,
+            in_tests="refused",
             absent_in_old_runs=True,
         ),
     ] = False
@@ -278,6 +304,8 @@ class Training(DataOptions):
             "the simulated device of all clients, such as phone or {up_mbps: 5}; patterns of actors with "
             "their devices; or a YAML file with such patterns",
             group=HelpGroup.DEVICES,
+            in_tests="used",
+            on_sites=False,
             copied_to_sweeps=False,
             config_type=ClientDevices(),
             python_type="FilePath | Mapping[str, Any]",
@@ -290,9 +318,19 @@ class Training(DataOptions):
         Option(
             "with the virtual clock: the most processor time for one training; by default 600 s",
             group=HelpGroup.DEVICES,
+            in_tests="used",
+            on_sites=False,
             above=0,
             changes_results=False,
             copied_to_sweeps=False,
+        ),
+    ] = None
+    test_only: Annotated[
+        bool | None,
+        Option(
+            "test the model of 'start_from' on all rows of the data, without training it",
+            group=HelpGroup.TESTING,
+            in_tests="used",
         ),
     ] = None
 
@@ -323,10 +361,14 @@ class SimulatedConsent:
         Option(
             "show each simulated client's figures; the default, except in secure sums",
             group=HelpGroup.PRIVACY,
+            on_sites=False,
         ),
     ] = None
     extremes: Annotated[
-        bool | None, Option("show the minimum and maximum of each simulated client", group=HelpGroup.PRIVACY)
+        bool | None,
+        Option(
+            "show the minimum and maximum of each simulated client", group=HelpGroup.PRIVACY, on_sites=False
+        ),
     ] = None
 
 

@@ -25,7 +25,14 @@ from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
 from roleml.library.data.leaks import find_leaks
 from roleml.library.data.loading import Batches, BatchTransform, Share
-from roleml.library.data.options import PARTS, STORED_DECISIONS, BatchOptions, DataOptions, ReadOptions
+from roleml.library.data.options import (
+    PARTS,
+    SHUFFLED_AS,
+    STORED_DECISIONS,
+    BatchOptions,
+    DataOptions,
+    ReadOptions,
+)
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
 from roleml.library.data.reader_choice import open_source
@@ -40,6 +47,7 @@ from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
 
 __all__ = ["Data", "batches", "not_warning", "read", "read_configured", "shared", "table"]
@@ -113,6 +121,8 @@ class Data:
             return indices
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
+        if part == "all":
+            return apply_min_count(indices, part, classes, indices)
         return apply_min_count(indices, part, classes, self.parts.indices("train", client))
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
@@ -475,13 +485,17 @@ def batches(
     The arguments are those of `read`, and `source` may be its result. All clients of a process share one
     division, so call `read` again after you have changed an object in place.
     """
+    shuffled_as = options.pop(SHUFFLED_AS, None)
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
     if client is None:
         data = read(source, **options)
     else:
         data = shared(source, **options)
-    return data.batches(part, client)
+    own = data.batches(part, client)
+    if shuffled_as is None:
+        return own
+    return Batches(own.dataset, part, data.options, shuffled_as, data.options.seed)
 
 
 def table(
@@ -504,6 +518,8 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
     source = with_objects(source)
     arguments = with_objects(arguments)
     arguments = dict(arguments)
+    if "reader" in arguments:  # the cache must notice if the same name stands for new code
+        arguments["reader"] = as_definition(arguments["reader"])
     stored_decisions = arguments.pop(STORED_DECISIONS, None)
     decisions = _decode_stored_decisions(stored_decisions, source)
     if "schema" in decisions:

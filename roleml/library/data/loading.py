@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -136,6 +137,13 @@ class Share:
         x, labels = self.data.source.take_pairs(indices)
         return x, self.data.targets.encode_again(indices, labels)
 
+    def subset(self, positions: Array) -> Share:
+        """Return a dataset with only the samples at these positions."""
+        subset = copy.copy(self)
+        subset.indices = self.indices[positions]
+        subset.y = self.y[positions]
+        return subset
+
     def check_records(self) -> None:
         """Raise ValueError if this dataset cannot be used with record-level differential privacy.
 
@@ -201,7 +209,7 @@ class Batches(DatasetBatchView):
     def _index_batches(self) -> Iterator[list[int]]:
         """Return the sample positions of each batch of one epoch.
 
-        A last batch that is smaller than the site's privacy rules allow joins the batch before it.
+        A batch with fewer different samples than the site's privacy rules allow joins another one.
         """
         share = self.dataset
         batches: Iterator[list[int]]
@@ -213,10 +221,7 @@ class Batches(DatasetBatchView):
             batches = super()._index_batches()
         if self.__min_batch_size == 1:
             return batches
-        all_batches = list(batches)
-        if len(all_batches) > 1 and len(all_batches[-1]) < self.__min_batch_size:
-            all_batches[-2:] = [all_batches[-2] + all_batches[-1]]
-        return iter(all_batches)
+        return iter(_join_small_batches(batches, self.__min_batch_size))
 
     def _batches(self) -> Iterator[Any]:
         """Return an iterator that reads and transforms the batches of one epoch, with
@@ -252,6 +257,25 @@ class Batches(DatasetBatchView):
             if share.datasets is not None and share.datasets.raw:
                 return share.datasets.batch(share.indices[positions])
             return share.read(positions)
+
+
+def _join_small_batches(batches: Iterable[list[int]], minimum: int) -> list[list[int]]:
+    """Join neighbouring batches until each has `minimum` different samples. A sampler may repeat samples.
+
+    Raise ValueError if all batches together have fewer.
+    """
+    joined: list[list[int]] = []
+    pending: list[int] = []
+    for batch in batches:
+        pending += batch
+        if len(set(pending)) >= minimum:
+            joined.append(pending)
+            pending = []
+    if joined:
+        joined[-1] += pending
+    elif pending:
+        floors().require_rows(len(set(pending)))
+    return joined
 
 
 def _prefetch(read: Callable[[Any], Any], batches: Iterable[Any], count: int) -> Iterator[Any]:

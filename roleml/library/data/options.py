@@ -21,6 +21,8 @@ DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
 OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
 #: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
 STORED_DECISIONS = "stored_decisions"
+#: the argument of `batches` with which a real site shuffles like the simulated client of that number
+SHUFFLED_AS = "shuffled_as"
 NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
 
@@ -59,27 +61,49 @@ class ReadOptions:
         Option(
             "the column that names the client of a row, or 'folder' or 'file'",
             group=HelpGroup.DIVIDING,
+            on_sites=False,
             for_statistics=True,
         ),
     ] = None
     test: Annotated[
         Any,
-        Option("the share of the samples that tests the chosen model, or a path", group=HelpGroup.TESTING),
+        Option(
+            "the share of the samples that tests the chosen model, or a path",
+            group=HelpGroup.TESTING,
+            in_tests="refused",
+        ),
     ] = 0.2
     validation: Annotated[
-        Any, Option("the share of the samples that chooses the model, or a path", group=HelpGroup.TESTING)
+        Any,
+        Option(
+            "the share of the samples that chooses the model, or a path",
+            group=HelpGroup.TESTING,
+            in_tests="refused",
+        ),
     ] = 0.1
     group: Annotated[
         str | None,
-        Option("a column such as the patient; rows with one value stay in one part", group=HelpGroup.TESTING),
+        Option(
+            "a column such as the patient; rows with one value stay in one part",
+            group=HelpGroup.TESTING,
+            in_tests="used",
+        ),
     ] = None
     time_column: Annotated[
         str | None,
-        Option("a column of dates or numbers; the latest rows test the model", group=HelpGroup.TESTING),
+        Option(
+            "a column of dates or numbers; the latest rows test the model",
+            group=HelpGroup.TESTING,
+            in_tests="refused",
+        ),
     ] = None
     schema: Annotated[
         dict[str, Any] | None,
-        Option("the classes, columns and scales that all clients use", group=HelpGroup.READING),
+        Option(
+            "the classes, columns and scales that all clients use",
+            group=HelpGroup.READING,
+            in_tests="refused",
+        ),
     ] = None
 
     columns: Annotated[
@@ -110,10 +134,14 @@ class ReadOptions:
         ),
     ] = None
     text: Annotated[
-        str | None, Option("the column with texts, which the model gets as strings", group=HelpGroup.TABLES)
+        str | None,
+        Option(
+            "the column with texts, which the model gets as strings", group=HelpGroup.TABLES, in_tests="used"
+        ),
     ] = None
     files: Annotated[
-        str | None, Option("the column with the names of image files", group=HelpGroup.TABLES)
+        str | None,
+        Option("the column with the names of image files", group=HelpGroup.TABLES, in_tests="used"),
     ] = None
     header: Annotated[
         int | None,
@@ -162,27 +190,52 @@ class ReadOptions:
     size: Annotated[
         int,
         Option(
-            "the width and height to which images are scaled, in pixels", group=HelpGroup.IMAGES, minimum=1
+            "the width and height to which images are scaled, in pixels",
+            group=HelpGroup.IMAGES,
+            in_tests="used",
+            minimum=1,
         ),
     ] = 32
-    grey: Annotated[bool, Option("read images with one channel instead of three", group=HelpGroup.IMAGES)] = (
-        False
-    )
+    grey: Annotated[
+        bool, Option("read images with one channel instead of three", group=HelpGroup.IMAGES, in_tests="used")
+    ] = False
     pixel_range: Annotated[
         list[float] | None,
-        Option("the values of black and white, for images with over 8 bits", group=HelpGroup.IMAGES),
+        Option(
+            "the values of black and white, for images with over 8 bits",
+            group=HelpGroup.IMAGES,
+            in_tests="used",
+        ),
     ] = None
-    keep: Annotated[bool, Option("keep up to 256 MB of scaled images in memory", group=HelpGroup.IMAGES)] = (
-        True
-    )
+    keep: Annotated[
+        bool, Option("keep up to 256 MB of scaled images in memory", group=HelpGroup.IMAGES, in_tests="used")
+    ] = True
 
     raw: Annotated[
         bool | None,
-        Option("pass on a dataset's batches as they are, without any preprocessing", group=HelpGroup.READING),
+        Option(
+            "pass on a dataset's batches as they are, without any preprocessing",
+            group=HelpGroup.READING,
+            in_tests="used",
+        ),
     ] = None
     ignore_index: Annotated[
         int | None,
-        Option("the label that is not a class; by default that of the loss", group=HelpGroup.READING),
+        Option(
+            "the label that is not a class; by default that of the loss",
+            group=HelpGroup.READING,
+            in_tests="used",
+        ),
+    ] = None
+    reader: Annotated[
+        Any,
+        Option(
+            "your class or function that gets each path of the data, and returns a dataset, a loader, arrays, "
+            "or a pair of them for training and testing",
+            group=HelpGroup.READING,
+            for_statistics=True,
+            python_type="str | Callable[..., Any]",
+        ),
     ] = None
 
 
@@ -191,21 +244,31 @@ class BatchOptions:
     """The options for batching, shuffling and transforming samples."""
 
     batch_size: Annotated[
-        int, Option("the number of samples in a batch", group=HelpGroup.ROUNDS, minimum=1)
+        int, Option("the number of samples in a batch", group=HelpGroup.ROUNDS, in_tests="used", minimum=1)
     ] = 32
     shuffle: Annotated[bool, Option("train in a new order in each pass", group=HelpGroup.ROUNDS)] = True
     drop_last: Annotated[
         bool, Option("leave out the last batch of a training pass if it is smaller", group=HelpGroup.ROUNDS)
     ] = False
     prefetch: Annotated[
-        int, Option("the number of batches that a thread reads ahead", group=HelpGroup.RUNNING, minimum=0)
+        int,
+        Option(
+            "the number of batches that a thread reads ahead",
+            group=HelpGroup.RUNNING,
+            in_tests="used",
+            minimum=0,
+        ),
     ] = 0
     augment: Annotated[
         list[Any] | None, Option("transforms of torchvision for the training part", group=HelpGroup.IMAGES)
     ] = None
     transforms: Annotated[
         Any,
-        Option("transforms of torchvision: a list for all parts, or a list by part", group=HelpGroup.IMAGES),
+        Option(
+            "transforms of torchvision: a list for all parts, or a list by part",
+            group=HelpGroup.IMAGES,
+            in_tests="used",
+        ),
     ] = None
 
 
@@ -222,6 +285,7 @@ class DataOptions(BatchOptions, ReadOptions):
         Option(
             "the number of clients among which the samples are divided",
             group=HelpGroup.USUAL,
+            on_sites=False,
             minimum=1,
             for_statistics=True,
         ),
@@ -231,6 +295,7 @@ class DataOptions(BatchOptions, ReadOptions):
         Option(
             "the Dirichlet parameter for non-IID clients; with 0.1, each has few classes",
             group=HelpGroup.DIVIDING,
+            on_sites=False,
             above=0,
             advice="a number above 0, such as 0.1, or remove it",
             for_statistics=True,
@@ -241,6 +306,7 @@ class DataOptions(BatchOptions, ReadOptions):
         Option(
             "the number of classes that each client has",
             group=HelpGroup.DIVIDING,
+            on_sites=False,
             minimum=1,
             for_statistics=True,
         ),
@@ -250,6 +316,7 @@ class DataOptions(BatchOptions, ReadOptions):
         Option(
             "unequal sizes: a weight for each client, or their spread, such as 1.0",
             group=HelpGroup.DIVIDING,
+            on_sites=False,
             for_statistics=True,
         ),
     ] = None
@@ -258,6 +325,7 @@ class DataOptions(BatchOptions, ReadOptions):
         Option(
             "your own way to divide the samples: a subclass of Division",
             group=HelpGroup.DIVIDING,
+            on_sites=False,
             for_statistics=True,
         ),
     ] = None
@@ -272,7 +340,11 @@ class DataOptions(BatchOptions, ReadOptions):
     ] = 0
     normalize: Annotated[
         bool | None,
-        Option("scale inputs to mean 0 and deviation 1; default for tables", group=HelpGroup.READING),
+        Option(
+            "scale inputs to mean 0 and deviation 1; default for tables",
+            group=HelpGroup.READING,
+            in_tests="used",
+        ),
     ] = None
 
     def __post_init__(self) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.library.data.folder_layout import PART_NAMES, PlacedFile, detect_splits, files_in
 from roleml.library.data.holdout import drop_samples_without_group_or_time
 from roleml.library.data.leaf import is_leaf, read_leaf
@@ -45,6 +46,8 @@ def open_source(source: Any, options: DataOptions) -> Source:
     """
     held_out = [Piece(options.validation, part="validation"), Piece(options.test, part="test")]
     roots = [Piece(source), *(each for each in held_out if not isinstance(each.content, int | float | None))]
+    if options.reader is not None:
+        roots = [piece for each in roots for piece in _read_with(options.reader, each)]
     warnings: list[str] = []
     pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
     first = pieces[0].content
@@ -69,8 +72,54 @@ def open_source(source: Any, options: DataOptions) -> Source:
     samples = readers[kinds.pop()](pieces, options)
     drop_samples_without_group_or_time(samples, options)
     samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
-    if isinstance(source, list | tuple) and not options.by:
+    # the clients of a reader are sorted by name, as real sites are
+    if isinstance(source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
+    return samples
+
+
+def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
+    """Call the user's `reader` with each path in `piece`, and yield the results with their client and split.
+
+    The paths may be in a list with one for each client, or in a mapping by the names of clients or splits.
+    """
+    content, client, part = piece
+    if isinstance(content, Mapping) and content:
+        for name, paths in content.items():
+            split = PART_NAMES.get(str(name).lower())
+            if split is None:
+                yield from _read_with(reader, Piece(paths, client or name_of(name), part))
+            else:
+                yield from _read_with(reader, Piece(paths, client, part or split))
+    elif isinstance(content, list | tuple) and content:
+        for name, path in zip(_client_names(content), content, strict=True):
+            yield from _read_with(reader, Piece(path, client or name, part))
+    elif isinstance(content, str | os.PathLike):
+        samples = _call_reader(reader, Path(content).expanduser().absolute())
+        if _is_tuple_of_splits(samples) and not _is_xy_pair(samples):
+            for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(samples)], samples, strict=True):
+                yield Piece(each, client, part or split)
+        else:
+            yield Piece(samples, client, part)
+    else:
+        raise option_error(
+            "reader", f"needs paths, and the data have a {type(content).__name__}; pass paths, or remove it"
+        )
+
+
+def _call_reader(reader: Any, path: Path) -> Any:
+    """Return `reader(path)`. Its random numbers, as for `random_split`, are the same on each machine."""
+    if not path.exists():
+        raise FileNotFoundError(f"there is no folder or file {path}")
+    refuse_column_rule(path)
+    if not callable(reader):
+        raise option_error(
+            "reader", f"is a {type(reader).__name__} object; pass a class or function that takes a path"
+        )
+    with rng_state.seeded("reader"):
+        samples = reader(str(path))
+    if samples is None:
+        raise option_error("reader", "has returned None; let it return a dataset, a loader or arrays")
     return samples
 
 
