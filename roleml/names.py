@@ -25,6 +25,8 @@ SHORT_NAMES: dict[str, str] = {
     "statistics-client": "roleml.library.statistics.roles.StatisticsClient",
     "tree-server": "roleml.library.trees.server.TreeServer",
     "tree-client": "roleml.library.trees.client.TreeClient",
+    "tester": "roleml.library.testing.roles.ModelTester",
+    "score-collector": "roleml.library.testing.roles.ScoreCollector",
     # mergers
     "average": "roleml.library.mergers.numpy.ArrayDictAverager",
     "weighted-average": "roleml.library.mergers.numpy.WeightedArrayDictAverager",

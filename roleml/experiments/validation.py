@@ -51,7 +51,8 @@ class Validated:
         """Log the warnings about data, model and train/test leakage, for callers that print no summary."""
         for text in self.warnings:
             logger.warning("%s", text)
-        _log_leaks(self.plan.data)
+        if not self.plan.options.test_only:
+            _log_leaks(self.plan.data)
 
 
 def validate(experiment: Experiment, output: Path | None = None) -> Validated:
@@ -86,7 +87,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         partial = False
         warnings = plan.warnings
         description = replace(experiment.description, changes_test=plan.changes_test)
-        if not uses_columns(short):
+        if not uses_columns(short) and not plan.options.test_only:
             sample = None
             if not short.get("roles"):
                 sample = plan.data

@@ -23,6 +23,8 @@ logger = logging.getLogger("roleml.actor")
 IDLE_SHARE, IDLE_S = 0.03, 5.0
 
 _in_use = threading.RLock()
+#: the registry of `seeded_as`
+_seed_names: dict[str, str] = {}
 _within: ContextVar[bool] = ContextVar("roleml_seeded", default=False)
 
 
@@ -67,9 +69,29 @@ def restore(states: Mapping[str, Any]) -> None:
                 devices.set_rng_state(states[name][0])
 
 
+@contextmanager
+def seeded_as(actor: str, other: str) -> Iterator[None]:
+    """Give an actor of this process the random numbers of an actor named `other`, within this context.
+
+    A real site uses this to draw the numbers of the simulated client in whose place it stands.
+    """
+    _seed_names[actor] = other
+    try:
+        yield
+    finally:
+        del _seed_names[actor]
+
+
+def seed_name(actor: str) -> str:
+    """Return the name from which an actor's random numbers follow: its own, except within `seeded_as`."""
+    return _seed_names.get(actor, actor)
+
+
 def seed(text: str) -> None:
-    """Seed the generators that `capture` knows."""
-    number = zlib.crc32(text.encode())
+    """Seed the generators that `capture` knows. The text for an actor's numbers is `SEED/ACTOR/PURPOSE`."""
+    fields = text.split("/")
+    fields[1:2] = map(seed_name, fields[1:2])
+    number = zlib.crc32("/".join(fields).encode())
     random.seed(number)
     if (numpy := _imported("numpy")) is not None:
         numpy.random.seed(number)

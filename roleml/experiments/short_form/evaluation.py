@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from roleml.experiments.short_form.methods import Method
@@ -9,6 +10,7 @@ from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import make_algorithm
 from roleml.library.data.options import listed
+from roleml.library.data.schema import Schema
 from roleml.library.data.strings import some
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.scores import OF_NUMBERS, SCORES
@@ -19,6 +21,8 @@ from roleml.shared.importing import as_definition
 Config = dict[str, Any]
 
 _DEFAULT_SCORES = {"regression": ["mae", "rmse", "r2"], "multilabel": ["f1"]}
+#: With more classes, a confusion matrix would add much to each answer.
+_MOST_SUMMARISED_CLASSES = 100
 
 
 def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Config) -> Config:
@@ -47,6 +51,9 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
     scores = _choose_scores(plan, model, metric)
     _refuse_scores_of_other_task(plan, model, scores)
+    has_scores = findings.get("match", "each") is not None and not options.evaluate
+    if plan.sample_format is not None and clients_may_evaluate and has_scores:
+        scores += summary_scores(plan.schema, model["class"], scores)
     return {
         "metric": metric,
         "patience": options.patience,
@@ -54,6 +61,27 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
         "test_at_clients": (clients_may_evaluate and plan.has("test")) or None,
     }
+
+
+def default_scores(schema: Schema, model: Config) -> list[str]:
+    """Return the scores that a task reports if the user names none, such as "mae" for a regression."""
+    if not hasattr(as_definition(model["class"]), "scores"):
+        return []
+    return list(_DEFAULT_SCORES.get(schema.task, []))
+
+
+def summary_scores(schema: Schema, model_class: str, scores: Sequence[str]) -> list[str]:
+    """Return `["confusion"]` if clients should count it besides `scores`, and otherwise `[]`.
+
+    Without the data, a summary needs this score for the trivial baseline and the rare classes.
+    """
+    has_probabilities = model_class in ("mlp", "lenet5", "torch-module", "pretrained", "trees") or bool(
+        scores
+    )
+    has_few_classes = 0 < len(schema.classes) <= _MOST_SUMMARISED_CLASSES
+    if has_probabilities and has_few_classes and set(scores).isdisjoint(("confusion", *OF_NUMBERS)):
+        return ["confusion"]
+    return []
 
 
 def _only_clients_can_evaluate(plan: Plan, method: Method) -> bool:
@@ -103,7 +131,7 @@ def _choose_scores(plan: Plan, model: Config, metric: str | None) -> list[str]:
     if options.scores is not None:
         scores = list(options.scores)
     elif may_add_scores:
-        scores = list(_DEFAULT_SCORES.get(plan.schema.task, []))
+        scores = default_scores(plan.schema, model)
     if may_add_scores and metric and plain_name(metric) in set(SCORES) - set(scores):
         scores.append(plain_name(metric))
     return scores

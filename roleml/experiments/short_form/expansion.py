@@ -42,6 +42,7 @@ from roleml.experiments.short_form.methods import (
 from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.testing import compile_test, with_stored_preprocessing
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.architectures import ClientNames, Setup
 from roleml.library.conductor.helpers import Template, escaped
@@ -89,7 +90,9 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
     if plan.data is not None:
         plan.data.require_division()
     with not_warning(plan.data.warnings if plan.data else ()):  # the run has them
-        if uses_columns(config):
+        if plan.options.test_only:
+            layout, description = compile_test(plan)
+        elif uses_columns(config):
             layout, description = _compile_trees_or_statistics(plan)
         else:
             layout, description = _compile_training(plan)
@@ -227,6 +230,8 @@ def _restore_or_guess_data_options(plan: Plan, decisions: Decisions, *, tries: b
     They come from `decisions`, the stored guesses of a resumed run, if those have them and still apply.
     Otherwise, if `tries` is True, they are guessed by running the model on a few samples.
     """
+    if plan.options.test_only:
+        return with_stored_preprocessing(plan)
     if decisions.assumed is not None:
         continued = plan.continuing(decisions)
         if continued is not plan:

@@ -157,6 +157,8 @@ def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Conf
     """
     arguments = _module_arguments(plan, example, wrapper_args)
     unscaled = {"class": "torch-module", "constructor_args": arguments | _training_arguments(plan)}
+    if _sample_arguments(plan) is not None:  # the following steps were made with a sample
+        return unscaled
     is_result_of_run = is_instance_by_name(example, "roleml.library.models.torch.wrapped", "Rescaled")
 
     # 1. A regression gets a scale for its outputs, unless the module already predicts the target.
@@ -203,6 +205,7 @@ def _module_arguments(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     ignore_index = plan.reading.get("ignore_index")
     if ignore_index is not None:
         arguments["ignore_index"] = ignore_index
+    arguments |= {name: each for name, each in (_sample_arguments(plan) or {}).items() if name != "arguments"}
     stored = plan.decisions.model_arguments
     if plan.data is not None:
         if "trial" in stored:
@@ -217,6 +220,13 @@ def _module_arguments(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     if not all(parameter.requires_grad for parameter in example.parameters()):
         arguments |= {"skip_frozen": True, "seed": max(plan.options.seed, 0)}  # equal frozen weights
     return arguments
+
+
+def _sample_arguments(plan: Plan) -> Config | None:
+    """Return the arguments that a torch module's trial on a sample has given, in a run for real sites."""
+    if plan.sample_format is None:
+        return None
+    return plan.sample_format.module_arguments
 
 
 def _reuses_layers(plan: Plan, first: Any, second: Any, arguments: Config) -> bool:
@@ -505,6 +515,9 @@ def _factory_arguments(plan: Plan, factory: Any) -> Config:
         and (plan.schema.outputs or not plan.is_raw)
     ):
         arguments["num_classes"] = plan.schema.outputs  # these functions pass it on as one of their **kwargs
+    from_sample = _sample_arguments(plan)
+    if from_sample is not None and plan.is_raw:
+        arguments |= from_sample.get("arguments", {})
     arguments |= plan.options.model_args or {}
     try:
         signature.bind(**arguments)

@@ -361,14 +361,11 @@ class SimulatedConsent:
         Option(
             "show each simulated client's figures; the default, except in secure sums",
             group=HelpGroup.PRIVACY,
-            on_sites=False,
         ),
     ] = None
     extremes: Annotated[
         bool | None,
-        Option(
-            "show the minimum and maximum of each simulated client", group=HelpGroup.PRIVACY, on_sites=False
-        ),
+        Option("show the minimum and maximum of each simulated client", group=HelpGroup.PRIVACY),
     ] = None
 
 

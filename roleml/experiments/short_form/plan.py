@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,17 @@ from roleml.shared.usage import CommandError
 CLIENTS = 10
 #: the size of the images that most pretrained models have seen, in pixels
 PRETRAINED_SIZE = 224
+
+
+@dataclass(frozen=True)
+class SampleFormat:
+    """The decisions about data and model that all real sites of a run get: see `sample_format.py`."""
+
+    schema: dict[str, Any]
+    #: the data options that RoleML has chosen, such as `raw`
+    options: dict[str, Any] = field(default_factory=dict)
+    #: the arguments for the wrapper of a torch module that its trial has given; None without a trial
+    module_arguments: dict[str, Any] | None = None
 
 
 class Plan:
@@ -63,6 +75,8 @@ class Plan:
         self._schema = schema
         self.assumed: dict[str, Any] = {}
         """The options of the data that follow from the model and the loss."""
+        self.sample_format: SampleFormat | None = None
+        """For a submitted run, the decisions that replace a look at the sites' data."""
         self.decisions = Decisions()
         """The decisions of the run that this plan continues. A new run has none."""
         if self.options.data is None and self.options.script is None:
@@ -86,6 +100,12 @@ class Plan:
             if isinstance(member, cached_property):
                 vars(other).pop(name, None)
         other.assumed = self.assumed | options
+        return other
+
+    def with_sample_format(self, sample_format: SampleFormat) -> Plan:
+        """Return a copy of a plan for real sites, with the decisions that a sample of the data has given."""
+        other = self.assuming(**sample_format.options)
+        other.sample_format = sample_format
         return other
 
     def continuing(self, decisions: Decisions) -> Plan:
@@ -132,6 +152,8 @@ class Plan:
     @property
     def is_raw(self) -> bool:
         """True if the batches of the user's dataset reach the model without RoleML's preprocessing."""
+        if self.sample_format is not None:
+            return bool(self.sample_format.options.get("raw"))
         return self.data is not None and self.data.source.raw
 
     @cached_property
@@ -181,7 +203,7 @@ class Plan:
             options["clients"] = len(self.options.sizes)
         undivided = {key: value for key, value in options.items() if key not in DIVISION[1:]}
         if "clients" not in options and not self._read(undivided).clients:
-            options["clients"] = CLIENTS
+            options["clients"] = 1 if self.options.test_only else CLIENTS
         if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
             del options["size"]
         return options
@@ -190,17 +212,17 @@ class Plan:
     def earlier(self) -> EarlierModel | None:
         """The schema and preprocessing of the saved model in the option `start_from`.
 
-        It is None without that option, or if the option names a file with only weights.
+        It is None without that option, with `test_only`, or if the option names a file with only weights.
         """
         start = self.options.start_from
-        if start is None:
+        if start is None or self.options.test_only:
             return None
         return EarlierModel.beside(model_file(self.located(start)))
 
     @property
     def warnings(self) -> list[str]:
         """The warnings about the saved model in `start_from`, such as columns that differ in the new data."""
-        if self.options.start_from is None or self.data is None:
+        if self.options.start_from is None or self.options.test_only or self.data is None:
             return []
         if self.earlier is not None:
             warnings = [*self.earlier.warnings, *self.earlier.unit_warnings(self.data)]

@@ -12,8 +12,8 @@ from roleml.runs.json_values import plain
 def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
     """Return the options in a configuration's section `federated` or `statistics`, to store in `run.json`.
 
-    Overrides beside the section, such as `roles`, are included. Defaults are filled in, except for trees and
-    statistics, which have their own. Return None if the configuration `short` is None.
+    Overrides beside the section, such as `roles`, are included. Defaults are filled in, except for tests,
+    trees and statistics. Return None if the configuration `short` is None.
     """
     if short is None:
         return None
@@ -23,7 +23,7 @@ def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
 
     form = form_of(short)
     written = {name: value for name, value in short[form.name].items() if value is not None}
-    if uses_columns(short):
+    if uses_columns(short) or written.get("test_only"):
         defaults = {}
     else:
         defaults = {name: field.default for name, field in form.fields.items()}

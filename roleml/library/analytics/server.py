@@ -147,15 +147,21 @@ class TableServer(Role):
                 "answer", payloads, lambda own: np.add(row, unpack(own, length), out=row), some=self.waits
             )
             return row
+        return np.asarray(self.secure_total(self.secure, self.each("answer", payloads), {"row": row})["row"])
+
+    def secure_total(
+        self, sums: SecureSums, receipts: Mapping[RoleInstanceID, Any], like: Mapping[str, Any] | None = None
+    ) -> dict[str, Array]:
+        """Return the secure sum of the arrays that all members hold. Call this within `completely`."""
         try:
-            total = self.secure.add_up(self.each("answer", payloads), like={"row": row})
+            total = sums.add_up(receipts, like=like)
         except TooFewClientsError as error:
             reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
             raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
         self.nbytes += total.nbytes
         if missing := set(self.members) - set(total.clients):
             raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
-        return np.asarray(total.values["row"])
+        return dict(total.values)
 
     def each(
         self,

@@ -13,6 +13,7 @@ from roleml.core.logs import warn_once
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.data import Data, shared
+from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.tables.source import TableSource
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
@@ -54,6 +55,13 @@ class ClientTable:
         if part not in self._parts:
             self._parts[part] = Columns(self._read(part))
         return self._parts[part]
+
+    def groups(self, part: str) -> Array:
+        """Return the key of each row's group in a part. Without the option `group`, all are `NO_GROUP`."""
+        rows = self._data.indices(part, self._client)
+        if self._data.source.groups is None:
+            return np.full(len(rows), NO_GROUP)
+        return np.asarray(self._data.source.groups[rows])
 
     def describe(self) -> dict[str, Any]:
         """Return the names of the client, the target and the columns with values, and the kinds of these."""

@@ -11,7 +11,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
-_RESTORING = "roleml.library.models.files.restoring"
+RESTORING = "roleml.library.models.files.restoring"
 
 
 def build_model(element: Mapping[str, Any]) -> Any:
@@ -34,7 +34,7 @@ def with_restoring(element: dict[str, Any], **options: Any) -> dict[str, Any]:
     in that file. Options from an earlier call are kept.
     """
     options = {"model": element["class"], **_constructor_options(element), **options}
-    return {**element, "constructor": {"type": _RESTORING, "options": options}}
+    return {**element, "constructor": {"type": RESTORING, "options": options}}
 
 
 def _constructor_options(element: Mapping[str, Any]) -> dict[str, Any]:

@@ -34,6 +34,9 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
     Raises:
         ValueError: the parameters belong to another model.
     """
+    if Path(file).suffix == ".json" and hasattr(model, "load_file"):  # boosted trees
+        model.load_file(file)
+        return
     if Path(file).suffix == ".npz":
         with np.load(file) as arrays:
             saved = dict(arrays)

@@ -95,7 +95,7 @@ def predictor_description(
             found |= {"styles": styles} if (styles := data.preparation.styles) else {}
             found |= {} if element["class"] == "trees" else {"test_checksum": data.test_checksum}
     if element["class"] == "trees":
-        return {**found, "options": _data_options(given)}
+        return {**found, "options": stored_data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
         found["partial"] = make_algorithm(algorithm).partial is True
     if given.get("schema"):
@@ -106,7 +106,7 @@ def predictor_description(
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
     else:
         return None
-    return {**found, "options": _data_options(given), "schema": schema.to_dict(), "of_files": of_files}
+    return {**found, "options": stored_data_options(given), "schema": schema.to_dict(), "of_files": of_files}
 
 
 def model_fingerprint(
@@ -130,7 +130,7 @@ def model_fingerprint(
 
 def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> Preparation:
     styles = description.get("styles", {})
-    reading = DataOptions(**(_data_options(description["options"]) | dict(options)))
+    reading = DataOptions(**(stored_data_options(description["options"]) | dict(options)))
     return Preparation(Schema.of(description["schema"]), reading, description["of_files"], styles)
 
 
@@ -138,7 +138,8 @@ def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
     return bool(description["model"]["arguments"].get("dtype") == "int64")
 
 
-def _data_options(given: Mapping[str, Any]) -> Config:
+def stored_data_options(given: Mapping[str, Any]) -> Config:
+    """Return the data options that a run stores with its model, since new samples need them too."""
     options = {key: given[key] for key in _OF_DATA if given.get(key) is not None}
     if isinstance(options.get("transforms"), Mapping):
         options["transforms"] = options["transforms"].get("test")
@@ -210,13 +211,13 @@ def predictor_of(
         raise TypeError(f"new samples have no option {name!r}{did_you_mean(name, NEW_DATA)}")
     if model is None and (needed := needs_model(description)):
         raise MissingCodeError("model", needed)
-    saved = _data_options(description["options"])
+    saved = stored_data_options(description["options"])
     if description["model"]["class"] == "trees":
         return Predictor(forest_in(folder / MODEL_FILE, saved | options, description.get("styles")), None)
     if "transforms" not in options:
-        _refuse_transforms(saved.get("transforms"))
+        refuse_own_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
-    found = build_model(_element(description["model"], model, model_args or {}))
+    found = build_model(model_element(description["model"], model, model_args or {}))
     frozen = description["model"].get("frozen")
     # before the weights are loaded, since the run may have changed some of the frozen ones
     has_other_frozen = frozen is not None and frozen != _frozen(model if _is_module(model) else found.module)
@@ -241,7 +242,7 @@ def forest_in(file: Path, options: Mapping[str, Any], styles: Mapping[str, Any] 
     return forest
 
 
-def _element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Config:
+def model_element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Config:
     """Return the configuration of a model, in which only the caller's values name code."""
     cls, arguments = saved["class"], saved["arguments"]
     if cls not in _WRAPPERS:
@@ -300,7 +301,7 @@ def _estimator_class(name: str) -> Any:
     return found
 
 
-def _refuse_transforms(saved: Any) -> None:
+def refuse_own_transforms(saved: Any) -> None:
     """Raise MissingCodeError unless all transforms are those of torchvision, with plain arguments."""
     for each in saved if isinstance(saved, list) else [saved] if saved else []:
         names = list(each) if isinstance(each, Mapping) else [each]

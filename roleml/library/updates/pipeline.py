@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.library.compat import declared
@@ -376,7 +377,9 @@ class Pipeline:
         """Return the row after all steps, the values beside it, and what the steps have added."""
         layout = self.layout_of(model)
         values, others = layout.split(params)
-        seeds = [role.ctx.seed, zlib.crc32(str(role.id).encode()), self._sent]
+        actor, slash, role_name = str(role.id).partition("/")
+        sender = rng_state.seed_name(actor) + slash + role_name
+        seeds = [role.ctx.seed, zlib.crc32(sender.encode()), self._sent]
         if self.private:  # noise cannot hide statistics and counters, so these stay those of the server
             others = layout.others
         transfer = Transfer(role, layout, random=np.random.default_rng(seeds))

@@ -1,0 +1,70 @@
+"""The facts that RoleML learns from a sample of the data, and that real sites then get with the run.
+
+A simulation reads the data and tries the model before it generates the roles. The submitter of a run cannot
+read the sites' data, so the same decisions come from a sample, or from the run that is continued.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.experiments.short_form.models import model_of, module_of
+from roleml.experiments.short_form.plan import Plan, SampleFormat
+from roleml.experiments.short_form.stored_model import StoredModel
+from roleml.library.data.data import not_warning
+from roleml.library.data.options import DIVISION, OF_FILES
+
+#: the arguments for the wrapper of a torch module that depend on the data
+_FOUND_BY_TRIAL = ("arguments", "dtype", "trial", "copies", "changing", "scale")
+
+
+def format_of_sample(plan: Plan) -> SampleFormat:
+    """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
+    data = plan.data
+    assert data is not None
+    not_guessed = {*plan.given, *DIVISION, "source", "schema"}
+    options = {name: value for name, value in plan.reading.items() if name not in not_guessed}
+    if plan.is_raw:  # a site must not guess again, since its items may happen to have equal shapes
+        layout = data.source.datasets.layout
+        options |= {"raw": True, "columns": list(layout.columns), "target": list(layout.target) or False}
+    module_arguments = None
+    if module_of(plan) is not None:
+        with not_warning(data.warnings):
+            module_arguments = _trial_results(model_of(plan)["constructor_args"], plan)
+    return SampleFormat(data.schema.to_dict(), options, module_arguments)
+
+
+def format_of_stored_model(plan: Plan) -> SampleFormat | None:
+    """Return the decisions of the run in `start_from`, or None if they do not hold for the plan's options."""
+    if plan.earlier is None:
+        return None
+    stored = StoredModel.at(plan.located(plan.options.start_from))
+    options = stored.data_options(plan.given)
+    earlier_options = (stored.description.get("short_form") or {}).get("federated") or {}
+    known = {**stored.schema, **options, **earlier_options}
+    for name in ("target", "task", "classes", "columns", "ignore", "raw", "size", "grey", "normalize"):
+        if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):
+            return None
+    module_arguments = None
+    if stored.description["model"]["class"] == "torch-module":
+        if stored.arguments.get("loss") != plan.options.loss:
+            return None
+        module_arguments = _trial_results(stored.arguments, plan)
+        for name in earlier_options.get("model_args") or ():
+            module_arguments.get("arguments", {}).pop(name, None)
+    not_inherited = list(OF_FILES)
+    if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
+        not_inherited.append("batch_size")
+    options = {name: value for name, value in options.items() if name not in not_inherited}
+    return SampleFormat(stored.schema, options, module_arguments)
+
+
+def _trial_results(arguments: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
+    """Return those arguments of a torch module's wrapper that RoleML has found, and the user has not set."""
+    found = {name: arguments[name] for name in _FOUND_BY_TRIAL if name in arguments}
+    sizes = found.pop("arguments", {})
+    sizes = {name: size for name, size in sizes.items() if name not in (plan.options.model_args or ())}
+    if sizes:
+        found["arguments"] = sizes
+    return found

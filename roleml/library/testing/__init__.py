@@ -1,0 +1,1 @@
+"""The test of a finished model on the clients' data, as for an external validation."""

@@ -1,0 +1,38 @@
+"""Saved boosted trees, with the methods by which any other model is tested."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import Any
+
+from roleml.library.data.sources import Array
+from roleml.library.trees.forest import Forest
+from roleml.library.trees.scoring import score_sums, scores_of
+
+
+class SavedTrees:
+    """A model whose batches `(x, y)` have the encoded columns of a table. It cannot be trained."""
+
+    def __init__(self) -> None:
+        self.forest = Forest()
+
+    def load_file(self, file: str | os.PathLike[str]) -> None:
+        """Read the trees from the `model.json` of a run."""
+        self.forest = Forest.load(file)
+
+    def get_params(self) -> bytes:
+        """Return the trees as XGBoost's JSON."""
+        return self.forest.to_json()
+
+    def scores(self, x: Array) -> Array:
+        """Return the predicted numbers, or the probabilities of the classes."""
+        return self.forest.problem.scores(self.forest.margins(x, len(self.forest.trees)))
+
+    def test(self, data: Iterable[tuple[Array, Array]]) -> dict[str, Any]:
+        """Return the loss and a classifier's accuracy, for one batch with all rows."""
+        ((x, y),) = data
+        problem = self.forest.problem
+        sums = score_sums(problem, self.forest.margins(x, len(self.forest.trees)), y, ())
+        metrics = scores_of(problem, sums, ())
+        return {name: metrics[name] for name in ("accuracy", "loss") if name in metrics}
