@@ -120,7 +120,7 @@ MOVED: dict[str, str] = {
     "roleml.hub.signatures": "roleml.hub.common.signatures",
     "roleml.hub.site": "roleml.hub.ui.servers",
     "roleml.hub.site_record": "roleml.hub.site_rules.site_record",
-    "roleml.hub.standing": "roleml.hub.at_hub.program",
+    "roleml.hub.standing": "roleml.hub.at_site.program",
     "roleml.hub.store": "roleml.hub.at_hub.store",
     "roleml.hub.submission": "roleml.hub.common.submission",
     "roleml.hub.supervisor": "roleml.hub.execution.supervisor",

@@ -227,10 +227,8 @@ def test_devices_and_runs_are_tables_or_json(hub: Scripted, capsys: pytest.Captu
 
 def test_hub_and_join_pass_on_their_options(monkeypatch: pytest.MonkeyPatch) -> None:
     given: dict[str, Any] = {}
-    for name, code in (("run_hub", 5), ("run_device", 6)):
-        monkeypatch.setattr(
-            f"roleml.hub.at_hub.program.{name}", lambda code=code, **all_: given.update(all_) or code
-        )
+    for name, code in (("at_hub.program.run_hub", 5), ("at_site.program.run_device", 6)):
+        monkeypatch.setattr(f"roleml.hub.{name}", lambda code=code, **all_: given.update(all_) or code)
     assert main("hub f --broker b --folder o --data d --allow x --allow y --ready-file r".split()) == 5
     paths = {"file": Path("f"), "ready_file": Path("r")}
     assert given == {**paths, "broker": "b", "folder": "o", "data": "d", "allow": ["x", "y"]}

@@ -6,13 +6,13 @@ import json
 from pathlib import Path
 
 from roleml.hub.at_hub.invitations import invite_device, invite_user, write_hub_file
+from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.schedule import Ticket
 from roleml.hub.at_hub.store import Folder, State, Store
 from roleml.hub.common.messages import Assignment
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.budget import Charge, Ledger
-from roleml.hub.site_rules.keyring import KeyDirectory
-from roleml.hub.site_rules.proposal import Use
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.library.conductor.fleet import FleetOptions
 from tests.programs import run_program

@@ -58,7 +58,7 @@ def register(hub: Parser) -> None:
         help="the broker as the sites reach it, with its administrator: amqp[s]://ADMIN@host[/vhost][?cafile=FILE]",
     )
     for name, meaning in _LISTS.items():
-        add(f"--{name}", metavar="NAMES", type=_names, action="extend", default=[], help=meaning)
+        add(f"--{name}", metavar="NAMES", type=_split_names, action="extend", default=[], help=meaning)
     add(
         "--device-file",
         metavar="FILE",
@@ -81,16 +81,18 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.messages import HUB
     from roleml.messaging.rabbitmq.admin.sync_connection import connect
 
-    folder, file = arguments.folder, arguments.folder / "hub.yaml"
-    names, changes = _members(arguments, file), _device_keys(arguments.device_file)
+    folder = arguments.folder
+    file = arguments.folder / "hub.yaml"
+    names = _merge_members(arguments, file)
+    changes = _read_device_file(arguments.device_file)
     require_known_invitations(folder)
-    broker, api = _administrator(arguments)
-    authority = _authority(broker)
+    broker, api = _administrator_login(arguments)
+    authority = _authority_entry(broker)
     passwords = _provision(api, broker.vhost, names, folder)
     connect(replace(broker, user=f"{broker.vhost}.{HUB}", given_password=passwords[HUB]), "login").close()
 
     def login(name: str) -> dict[str, str]:
-        return {"broker": _address(broker, name), "password": passwords[name], **authority}
+        return {"broker": _invitation_url(broker, name), "password": passwords[name], **authority}
 
     write_hub_file(file, {**names, **({} if file.exists() else {"folder": f"roleml-{HUB}"}), **login(HUB)})
     steps = [("on this machine", f"roleml hub {shlex.quote(str(file))}")]
@@ -106,15 +108,15 @@ def run(arguments: argparse.Namespace) -> int:
     print("An invitation has a password, so send it in a safe way. The next steps:")
     width = max(len(place) for place, _ in steps)
     print(*(f"  {place:{width}}  {command}" for place, command in steps), sep="\n", flush=True)
-    _warn(broker)
+    _warn_about_address(broker)
     return 0
 
 
-def _names(text: str) -> list[str]:
+def _split_names(text: str) -> list[str]:
     return text.replace(",", " ").split()
 
 
-def _members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
+def _merge_members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
     """Return the lists of the hub's file, with the new names."""
     from roleml.hub.common.submission import RESERVED
     from roleml.hub.site_rules.settings import HubSettings, read_settings
@@ -123,7 +125,8 @@ def _members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
     found = {
         key: list(dict.fromkeys([*(getattr(before, key) or ()), *getattr(arguments, key)])) for key in _LISTS
     }
-    devices, people = found["devices"], dict.fromkeys([*found["users"], *found["admins"]])
+    devices = found["devices"]
+    people = dict.fromkeys([*found["users"], *found["admins"]])
     if not devices or not people:
         raise CommandError(
             "a hub needs devices and users; add names, as in --devices north,south --users alice"
@@ -136,7 +139,7 @@ def _members(arguments: argparse.Namespace, file: Path) -> dict[str, list[str]]:
     return found
 
 
-def _device_keys(file: Path | None) -> dict[str, Any]:
+def _read_device_file(file: Path | None) -> dict[str, Any]:
     """Return the keys of --device-file. Its paths are those of the devices, and need not exist here."""
     from roleml.hub.at_hub.invitations import OF_LOGIN
     from roleml.hub.site_rules.settings import read_device_keys
@@ -147,7 +150,7 @@ def _device_keys(file: Path | None) -> dict[str, Any]:
     return keys
 
 
-def _administrator(arguments: argparse.Namespace) -> tuple[BrokerURL, ManagementAPI]:
+def _administrator_login(arguments: argparse.Namespace) -> tuple[BrokerURL, ManagementAPI]:
     """Return the broker with the hub's vhost, and its management API."""
     from roleml.messaging.rabbitmq.admin.management import ManagementAPI
     from roleml.messaging.rabbitmq.url import BrokerURL
@@ -173,15 +176,18 @@ def _administrator(arguments: argparse.Namespace) -> tuple[BrokerURL, Management
         raise CommandError(str(error)) from error
 
 
-def _authority(broker: BrokerURL) -> dict[str, str]:
+def _authority_entry(broker: BrokerURL) -> dict[str, str]:
     """Return the key `authority`, if the URL has one. A private key in the same file stays behind."""
     text = broker.options.get("cadata", "")
     if "cafile" in broker.options:
-        with reading(file := Path(broker.options["cafile"])):
+        file = Path(broker.options["cafile"])
+        with reading(file):
             text = file.read_text(encoding="ascii", errors="replace")
     if text and broker.scheme != "amqps":
         raise CommandError("the broker URL has a certificate authority, but no TLS; write amqps://")
-    return {"authority": "\n".join(_CERTIFICATE.findall(text))} if text else {}
+    if text:
+        return {"authority": "\n".join(_CERTIFICATE.findall(text))}
+    return {}
 
 
 def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], folder: Path) -> dict[str, str]:
@@ -190,14 +196,16 @@ def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], fold
     from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
     from roleml.messaging.rabbitmq.admin.permissions import Provision, new_password
 
-    file, actors = folder / DEFAULT_USERS, [HUB, *(name for each in names.values() for name in each)]
+    file = folder / DEFAULT_USERS
+    actors = [HUB, *(name for each in names.values() for name in each)]
     known = read_passwords(file)
     passwords = {name: known.get(f"{vhost}.{name}") or new_password() for name in actors}
     try:
         provision = Provision(vhost, passwords, observers=names["admins"], standing=actors)
     except ValueError as error:
         raise CommandError(str(error)) from error
-    if taken := provision.taken(api.exported_users()):
+    taken = provision.taken(api.exported_users())
+    if taken:
         raise CommandError(
             f"the broker already has {', '.join(taken)}, but not with the passwords in {file}; nothing was "
             "changed. Name the folder of that hub, or choose another name for this one"
@@ -208,7 +216,7 @@ def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], fold
     return passwords
 
 
-def _address(broker: BrokerURL, name: str) -> str:
+def _invitation_url(broker: BrokerURL, name: str) -> str:
     """Return the URL of a name, without anything that belongs to the administrator."""
     hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in broker.hosts)
     kept = urlencode(
@@ -217,7 +225,8 @@ def _address(broker: BrokerURL, name: str) -> str:
     return f"{broker.scheme}://{name}@{hosts}/{broker.vhost}{kept and '?'}{kept}"
 
 
-def _warn(broker: BrokerURL) -> None:
+def _warn_about_address(broker: BrokerURL) -> None:
+    """Print a warning if the invitations only work on this machine, lack TLS, or lack client certificates."""
     host = broker.hosts[0][0]
     if host in ("localhost", "::1") or host.startswith("127."):
         text = f"the invitations name {host}, so they only work on this machine"

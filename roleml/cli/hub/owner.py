@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
+    """Add the flag `--device`, with which a command acts on a device's record instead of the hub."""
     parser.add_argument(
         "--device",
         metavar="PATH",
@@ -31,19 +32,23 @@ def add_device(parser: argparse.ArgumentParser) -> None:
 
 
 def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
-    """Return the record of the device with this folder or file, or else those up to two levels below."""
+    """Return the record files in a device's folder, or else up to two levels below it.
+
+    `folder` may also be the device's file of settings. With `of_hubs`, records of hubs count too.
+    """
     from roleml.runs.folder import HUB_RECORD, SITE_RECORD
 
     if folder.is_file():
-        folder = _folder_of(folder)
+        folder = _device_folder(folder)
     names = [SITE_RECORD, HUB_RECORD] if of_hubs else [SITE_RECORD]
     for level in ("", "*/", "*/*/"):
-        if found := sorted(file for name in names for file in folder.glob(level + name)):
+        found = sorted(file for name in names for file in folder.glob(level + name))
+        if found:
             return found
     return []
 
 
-def _folder_of(file: Path) -> Path:
+def _device_folder(file: Path) -> Path:
     """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
     from roleml.hub.common.formats import checked_content
     from roleml.hub.common.login import with_host
@@ -61,7 +66,7 @@ def _folder_of(file: Path) -> Path:
 
 
 def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
-    """Return the only result of `records_in`, or raise CommandError."""
+    """Return the one record file in or below a folder. Raises CommandError if there is none, or several."""
     found = records_in(folder, of_hubs=of_hubs)
     if not found:
         raise CommandError(f"{folder} has no record of a device; name its folder, such as roleml-north")
@@ -99,14 +104,15 @@ def list_site_runs(folder: Path, *, as_json: bool) -> int:
             f"yes: roleml runs {record.folder} --approve {run.id}",
             f"no:  roleml stop {run.number} --device {record.folder}",
         )
-    return _warn(record.faults())
+    return _print_warnings(record.faults())
 
 
 def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
+    """Print the events of a record, and a warning for each fault of its file. Return the exit code."""
     from roleml.hub.ui.owner_pages import line_table
 
     print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
-    return _warn(faults)
+    return _print_warnings(faults)
 
 
 def approve(folder: Path, id: str, *, as_json: bool) -> int:
@@ -120,6 +126,7 @@ def approve(folder: Path, id: str, *, as_json: bool) -> int:
 
 
 def stop_here(record: SiteRecord, number: int, reason: str) -> int:
+    """Stop or decline a run as the owner of a device, print the outcome, and return the exit code."""
     run = record.stop(number, reason)
     text = (
         f"is {run.state} at this device" if run.state in ("declined", "stopped") else "has already ended here"
@@ -128,7 +135,7 @@ def stop_here(record: SiteRecord, number: int, reason: str) -> int:
     return 0
 
 
-def _warn(faults: Sequence[str]) -> int:
+def _print_warnings(faults: Sequence[str]) -> int:
     for each in faults:
         say(f"warning: {each}")
     return 0

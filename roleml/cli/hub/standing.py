@@ -68,20 +68,24 @@ def register(commands: Any) -> None:
 
 @telling("roleml hub")
 def run_hub(arguments: argparse.Namespace) -> int:
-    from roleml.hub.at_hub import program as standing
+    from roleml.hub.at_hub import program
 
     if find_spec("numpy") is None:
         raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
-    options = _options(arguments)
-    return _print_unit("hub", options) if arguments.systemd else standing.run_hub(**options)
+    options = _program_arguments(arguments)
+    if arguments.systemd:
+        return _print_unit("hub", options)
+    return program.run_hub(**options)
 
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
-    from roleml.hub.at_hub import program as standing
+    from roleml.hub.at_site import program
 
-    options = _options(arguments, "name", "labels", "script", "accept_keys")
-    return _print_unit("join", options) if arguments.systemd else standing.run_device(**options)
+    options = _program_arguments(arguments, "name", "labels", "script", "accept_keys")
+    if arguments.systemd:
+        return _print_unit("join", options)
+    return program.run_device(**options)
 
 
 def _print_unit(command: str, options: dict[str, Any]) -> int:
@@ -90,7 +94,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     from roleml.hub.common.login import login
     from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 
-    file, given = options.pop("file"), {key: each for key, each in options.items() if key != "ready_file"}
+    file = options.pop("file")
+    given = {key: each for key, each in options.items() if key != "ready_file"}
     settings = read_settings(HubSettings if command == "hub" else DeviceSettings, file, **given)
     if not settings.password:
         options["broker"] = options["broker"] or os.environ.get(BROKER_VARIABLE)
@@ -108,7 +113,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
             words += [flag, str(each)]
     paths = [file, settings.folder, getattr(settings, "script", None), *settings.data.values()]
     print(unit(words, filter(None, paths)), end="")
-    if withheld := withheld_variables():
+    withheld = withheld_variables()
+    if withheld:
         print(
             f"warning: everybody can read a unit, so it does not get {', '.join(withheld)}. If runs need "
             f"such a variable, add it under 'environment' in {file or 'a file of settings'}",
@@ -117,7 +123,8 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     return 0
 
 
-def _options(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:
+def _program_arguments(arguments: argparse.Namespace, *more: str) -> dict[str, Any]:
+    """Return the values of the flags that `hub` and `join` share, and of the flags `more`, by name."""
     return {
         key: getattr(arguments, key)
         for key in ("file", "ready_file", "broker", "folder", "data", "allow", *more)

@@ -43,7 +43,8 @@ def run_stop(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.status_text import state_and_refusals
 
     number = arguments.number
-    if (record := chosen_device(arguments)) is not None:
+    record = chosen_device(arguments)
+    if record is not None:
         return stop_here(record, number, arguments.reason or "")
     if arguments.reason is not None:
         raise CommandError("--reason is for the owner of a device; add --device, or remove it")
@@ -119,7 +120,8 @@ def run_ui(arguments: argparse.Namespace) -> int:
     from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 
     with ExitStack() as stack:
-        record, address = chosen_device(arguments), (arguments.host, arguments.port)
+        record = chosen_device(arguments)
+        address = (arguments.host, arguments.port)
         site = (
             OwnerPageServer(record, *address)
             if record

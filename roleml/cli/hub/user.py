@@ -37,6 +37,7 @@ def add_command(
 
 
 def add_login(parser: argparse.ArgumentParser) -> None:
+    """Add the flags `--broker` and `--name`, with which a user logs in to a hub."""
     add = parser.add_argument
     add(
         "--broker",
@@ -50,6 +51,7 @@ def add_login(parser: argparse.ArgumentParser) -> None:
 
 @contextmanager
 def connected(arguments: argparse.Namespace) -> Iterator[HubClient]:
+    """Yield a client of the hub that the flags name. Ctrl-C and SIGTERM close its connection."""
     from roleml.cli.observer import stop_signals
     from roleml.hub.at_user.client import connect
 

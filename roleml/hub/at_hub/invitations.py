@@ -56,56 +56,58 @@ def invite_device(
 
     An existing invitation keeps its other keys, since a device may be using it.
     """
-    if (file := folder / f"{name}{SUFFIX}").exists():
-        return _write(file, _changed(read_text(file), {**changes, **login}))
+    file = folder / f"{name}{SUFFIX}"
+    if file.exists():
+        return _write_private_file(file, _set_yaml_keys(read_text(file), {**changes, **login}))
     rules = without_empty({**SAFE_RULES, "sites": sites, **changes})
     explained = [
-        f"# {key}: {DEVICE_FILE.fields[key].description}\n{_entry(key, value)}\n"
+        f"# {key}: {DEVICE_FILE.fields[key].description}\n{_yaml_entry(key, value)}\n"
         for key, value in rules.items()
     ]
-    own = _entries({"name": name, "folder": f"roleml-{name}", **login})
-    return _write(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
+    own = _yaml_entries({"name": name, "folder": f"roleml-{name}", **login})
+    return _write_private_file(file, "\n".join([_OF_DEVICE.format(name=name), *explained, own]))
 
 
 def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
     """Write the invitation of a user. ``pages`` says how an admin logs in to the management pages."""
     head = _OF_USER.format(name=name) + (f"#\n# {pages}\n" if pages else "")
-    return _write(folder / f"{name}{SUFFIX}", f"{head}\n{_entries(login)}")
+    return _write_private_file(folder / f"{name}{SUFFIX}", f"{head}\n{_yaml_entries(login)}")
 
 
 def write_hub_file(file: Path, values: Mapping[str, Any]) -> None:
     """Write these keys. The other keys and the comments of an existing file stay."""
-    _write(file, _changed(read_text(file) if file.exists() else _OF_HUB, values))
+    _write_private_file(file, _set_yaml_keys(read_text(file) if file.exists() else _OF_HUB, values))
 
 
-def _changed(text: str, values: Mapping[str, Any]) -> str:
+def _set_yaml_keys(text: str, values: Mapping[str, Any]) -> str:
+    """Return a YAML text with these top-level keys set. Its other keys and its comments stay."""
     for key, value in values.items():
         root = yaml.compose(text)
         if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
-            text = _entries(yaml.safe_load(text))
+            text = _yaml_entries(yaml.safe_load(text))
             root = yaml.compose(text)
         for name, node in root.value if root else ():
             if name.value == key:
-                end = len(text[: _end(node)].rstrip())
-                text = text[: name.start_mark.index] + _entry(key, value) + text[end:]
+                end = len(text[: _end_of_value(node)].rstrip())
+                text = text[: name.start_mark.index] + _yaml_entry(key, value) + text[end:]
                 break
         else:
-            text = f"{text.rstrip()}\n{_entry(key, value)}\n"
+            text = f"{text.rstrip()}\n{_yaml_entry(key, value)}\n"
     return text
 
 
-def _end(node: yaml.Node) -> int:
+def _end_of_value(node: yaml.Node) -> int:
     """Return the position after a value. The mark of a block would include the comments that follow it."""
     if isinstance(node, yaml.CollectionNode) and not node.flow_style:
-        return _end(node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1])
+        return _end_of_value(node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1])
     return int(node.end_mark.index)
 
 
-def _entries(values: Mapping[str, Any]) -> str:
-    return "".join(f"{_entry(key, value)}\n" for key, value in values.items())
+def _yaml_entries(values: Mapping[str, Any]) -> str:
+    return "".join(f"{_yaml_entry(key, value)}\n" for key, value in values.items())
 
 
-def _entry(key: str, value: Any) -> str:
+def _yaml_entry(key: str, value: Any) -> str:
     if key == "authority":
         return f"{key}: |\n{textwrap.indent(value.strip(), '  ')}"
     written = yaml.safe_dump(
@@ -114,7 +116,8 @@ def _entry(key: str, value: Any) -> str:
     return f"{key}: {written.strip()[1:-1]}"
 
 
-def _write(file: Path, text: str) -> Path:
+def _write_private_file(file: Path, text: str) -> Path:
+    """Replace a file by one that only its owner can read, and return its path."""
     with replacing(file) as draft:
         os.chmod(draft, 0o600)
         draft.write_text(text, encoding="utf-8")

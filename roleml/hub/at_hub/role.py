@@ -18,13 +18,13 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
+from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.schedule import Schedule, Ticket
 from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.common.messages import BUSY_S, CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, from_mapping
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import RESERVED, Submission
-from roleml.hub.site_rules.keyring import KeyDirectory
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.folder import HUB_RECORD
@@ -65,19 +65,25 @@ class Hub(Role, Runnable):
         is_connected: Callable[[], bool] = lambda: True,
     ) -> None:
         super().__init__()
-        self._settings, self._store, self._runs = settings, store, runs
-        self._lock, self._saving = threading.Lock(), threading.Lock()
+        self._settings = settings
+        self._store = store
+        self._runs = runs
+        self._lock = threading.Lock()
+        self._saving = threading.Lock()
         self._schedule = Schedule(time.time())
         self._submissions: dict[str, bytes] = {}
         self._announced: dict[int, tuple[str, bool]] = {}
         self._ended = threading.Event()
         self._keys = KeyDirectory(runs.with_name("keys.json"))
-        self._is_connected, self._record = is_connected, Record(runs.with_name(HUB_RECORD))
-        self._state, self._last_deleted = State(), 0
+        self._is_connected = is_connected
+        self._record = Record(runs.with_name(HUB_RECORD))
+        self._state = State()
+        self._last_deleted = 0
         #: the settings that admit all devices and owners in the schedule; None if they have to be checked
         self._applied: HubSettings | None = None
         #: the time of the last check-in of any device, and of each user's last fetch of each run in a state
-        self._heard, self._fetched = time.time(), dict[tuple[str, int, str], float]()
+        self._heard = time.time()
+        self._fetched = dict[tuple[str, int, str], float]()
 
     def restore(self) -> None:
         """Continue with the stored queue. Raises the errors of `Store.load`, also for the other files."""
@@ -85,7 +91,8 @@ class Hub(Role, Runnable):
         with suppress(OSError):  # the hub can work without its record, but not with one of a later format
             self._record.lines()
         state, self._submissions = self._store.load()
-        schedule, now = self._schedule, time.time()
+        schedule = self._schedule
+        now = time.time()
         schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
         self._last_deleted = state.last_deleted
         for name, labels in state.devices.items():
@@ -107,10 +114,11 @@ class Hub(Role, Runnable):
     def _advance(self, *, has_news: bool = False) -> bool:
         """Make the due decisions, store them, and tell the devices. Return false if they are not stored."""
         with self._saving:
-            settings, schedule = self._settings(), self._schedule
+            settings = self._settings()
+            schedule = self._schedule
             with self._lock:
                 if settings is not self._applied:
-                    self._apply(settings)
+                    self._remove_unadmitted(settings)
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
                 if schedule.advance(time.time()) or has_news:
@@ -120,30 +128,35 @@ class Hub(Role, Runnable):
                     devices = {name: each.told.labels for name, each in schedule.members.items()}
                     tickets = list(map(copy.copy, schedule.tickets.values()))
                     self._state = State(tickets, devices, last_deleted=self._last_deleted)
-                state, submissions, ended = self._state, dict(self._submissions), schedule.take_ended()
+                state = self._state
+                submissions = dict(self._submissions)
+                ended = schedule.take_ended()
             for each in ended:
-                self._add_line(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
-            stored, before = self._store.save(state, submissions), self._announced
+                self._record_event(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
+            stored = self._store.save(state, submissions)
+            before = self._announced
             now = self._announced = {t.number: (t.state, t.waits) for t in state.tickets if t.state in OPEN}
-        for each in state.tickets if before != now else ():
+        if before == now:
+            return stored
+        for each in state.tickets:
             if before.get(each.number) != now.get(each.number):
                 logger.info(
                     "run %d of %s: %s", each.number, each.owner, f"{each.state}; {each.reason}".strip("; ")
                 )
-        if before != now:
-            self.changed.emit({})
+        self.changed.emit({})
         return stored
 
-    def _apply(self, settings: HubSettings) -> None:
+    def _remove_unadmitted(self, settings: HubSettings) -> None:
         """Remove the devices, and end the runs of the users, that the settings do not admit."""
-        schedule, self._applied = self._schedule, settings
+        schedule = self._schedule
+        self._applied = settings
         for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
             schedule.remove(name)
         for ticket in schedule.open:
             if not settings.is_user(ticket.owner):
                 schedule.end(ticket, "stopped", f"{ticket.owner} was removed from the hub", time.time())
 
-    def _add_line(self, event: str, ticket: Ticket, by: str = "", reason: str = "") -> None:
+    def _record_event(self, event: str, ticket: Ticket, by: str = "", reason: str = "") -> None:
         """Add a line to the record. With a full disk, users must still be able to fetch and delete runs."""
         try:
             self._record.add(Line(event, ticket.number, ticket.owner, ticket.name, ticket.digest, by, reason))
@@ -155,7 +168,9 @@ class Hub(Role, Runnable):
     @Service(expand=True)
     def check_in(self, caller: RoleInstanceID, told: Any) -> dict[str, Any]:
         """Take the `CheckIn` of a device, and return its `Orders`."""
-        name, state, settings = caller.actor_name, from_mapping(CheckIn, told), self._settings()
+        name = caller.actor_name
+        state = from_mapping(CheckIn, told)
+        settings = self._settings()
         if name != HUB and (name in RESERVED or not settings.is_device(name)):
             return asdict(
                 Orders(refusal=f"{name} is not among the 'devices' in the hub's file; waiting for that")
@@ -165,7 +180,9 @@ class Hub(Role, Runnable):
         if self._keys.record(name, state.key):
             self.changed.emit({})
         with self._lock:
-            now, self._applied = time.time(), settings if settings is self._applied else None
+            now = time.time()
+            if settings is not self._applied:
+                self._applied = None
             if name != HUB:
                 if now > self._heard + QUIET_S:
                     self._schedule.excuse_devices(self._heard + QUIET_S, now)
@@ -197,12 +214,14 @@ class Hub(Role, Runnable):
             submission = Submission.unpack(packed)
         except ValueError as error:
             raise CallerError(str(error)) from error
-        study, tickets = submission.study, self._schedule.tickets
+        study = submission.study
+        tickets = self._schedule.tickets
         folders = [int(each.name) for each in self._runs.glob("*") if each.name.isdecimal()]
         with self._as_user(caller) as visible:
             own = [each for each in visible.values() if each.owner == caller.actor_name]
             number = next((each.number for each in own if each.digest == submission.digest), 0)
-            if is_new := not number:
+            is_new = not number
+            if is_new:
                 self.require(
                     sum(each.state in OPEN for each in own) < MOST_OPEN,
                     f"you have {MOST_OPEN} open runs already",
@@ -212,10 +231,11 @@ class Hub(Role, Runnable):
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
                 tickets[number].labelled = {label: [] for label in study.labels}
-                self._submissions[submission.digest], self._applied = packed, None
+                self._submissions[submission.digest] = packed
+                self._applied = None
             ticket = tickets[number]
         if is_new:
-            self._add_line("submitted", ticket, caller.actor_name)
+            self._record_event("submitted", ticket, caller.actor_name)
         self._store_now()
         return number
 
@@ -223,7 +243,8 @@ class Hub(Role, Runnable):
     def stop_run(self, caller: RoleInstanceID, number: int) -> int:
         """End a run, unless it has ended, and return its number."""
         with self._as_user(caller, number) as visible:
-            if (ticket := visible[number]).state in OPEN:
+            ticket = visible[number]
+            if ticket.state in OPEN:
                 ticket.stopped_by = caller.actor_name
                 self._schedule.end(ticket, "stopped", f"by {caller.actor_name}", time.time())
         self._store_now()
@@ -232,7 +253,9 @@ class Hub(Role, Runnable):
     @Service(expand=True)
     def delete_run(self, caller: RoleInstanceID, number: int) -> None:
         """Delete an ended run with its files, even one that is too old to be listed. Its record remains."""
-        user, schedule, folder = caller.actor_name, self._schedule, self._runs / str(int(number))
+        user = caller.actor_name
+        schedule = self._schedule
+        folder = self._runs / str(int(number))
         self.require(user in self._settings().admins, f"{user} is not among the 'admins' of the hub")
         with self._as_user(caller, None if folder.exists() else number) as visible:
             ticket = visible.get(number) or Ticket(number, "", "", "", FleetOptions(), [], state="finished")
@@ -250,26 +273,29 @@ class Hub(Role, Runnable):
             raise CallerError(f"run {number} cannot be deleted: {explain(error)}") from error
         with self._lock:
             schedule.tickets.pop(number, None)
-        self._add_line("deleted", ticket, user)
+        self._record_event("deleted", ticket, user)
         self._store_now()
 
     @Service(expand=True)
     def get_record(self, caller: RoleInstanceID) -> dict[str, Any]:
         """Return the `lines` of the record about the caller's runs. An admin gets all, and their `faults`."""
-        user, settings = caller.actor_name, self._settings()
+        user = caller.actor_name
+        settings = self._settings()
         self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
         is_admin = user in settings.admins
         lines = [asdict(each) for each in self._record.lines() if is_admin or each.owner == user]
         return {"lines": lines, "faults": self._record.faults() if is_admin else []}
 
     def _store_now(self) -> None:
+        """Block until the queue is stored in at least one place, or the hub stops."""
         while not self._advance(has_news=True) and not self._ended.wait(TICK_S):
             pass  # until then, the broker keeps the task
 
     @Service(expand=True)
     def overview(self, caller: RoleInstanceID, number: int | None = None) -> dict[str, Any]:
         """Return the caller's `Overview`, or only one run of it."""
-        schedule, now = self._schedule, time.time()
+        schedule = self._schedule
+        now = time.time()
         with self._as_user(caller, number) as visible:
             runs = [
                 run_view(schedule, each, now) for each in visible.values() if number in (None, each.number)
@@ -280,7 +306,8 @@ class Hub(Role, Runnable):
     @Service(expand=True)
     def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:
         """Return the size and the time of change of each file of a run."""
-        folder, found = self._folder(caller, number), {}
+        folder = self._run_folder(caller, number)
+        found = {}
         for file in folder.rglob("*"):
             try:
                 if file.is_file() and not file.is_symlink():
@@ -292,7 +319,7 @@ class Hub(Role, Runnable):
     @Service(expand=True)
     def read_file(self, caller: RoleInstanceID, number: int, name: str, offset: int) -> bytes | None:
         """Return up to `CHUNK_BYTES` of a file of a run, or None if it no longer exists."""
-        folder = self._folder(caller, number)
+        folder = self._run_folder(caller, number)
         self.require((folder / name).resolve().is_relative_to(folder), "that is not a file of the run")
         try:
             with (folder / name).open("rb") as file:
@@ -303,22 +330,28 @@ class Hub(Role, Runnable):
             return None
 
     def _record_fetch(self, caller: RoleInstanceID, number: int) -> None:
+        """Record that a user has read files of a run, at most once in `FETCH_S` for each state of the run."""
         with self._as_user(caller, number) as visible:
-            now, ticket = time.time(), visible[number]
+            now = time.time()
+            ticket = visible[number]
             self._fetched = {key: at for key, at in self._fetched.items() if now - at < FETCH_S}
-            if (key := (caller.actor_name, number, ticket.state)) in self._fetched:
+            key = (caller.actor_name, number, ticket.state)
+            if key in self._fetched:
                 return
             self._fetched[key] = now
-        self._add_line("fetched", ticket, caller.actor_name)
+        self._record_event("fetched", ticket, caller.actor_name)
 
-    def _folder(self, caller: RoleInstanceID, number: int) -> Path:
+    def _run_folder(self, caller: RoleInstanceID, number: int) -> Path:
+        """Return the folder with a run's results. Raises CallerError if the caller may not see the run."""
         with self._as_user(caller, number) as visible:
             return (self._runs / str(visible[number].number)).resolve()
 
     @contextmanager
     def _as_user(self, caller: RoleInstanceID, number: int | None = None) -> Iterator[dict[int, Ticket]]:
         """Hold the lock, and yield the runs that a user may see. A run of others is like a missing one."""
-        user, settings, schedule = caller.actor_name, self._settings(), self._schedule
+        user = caller.actor_name
+        settings = self._settings()
+        schedule = self._schedule
         self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
         with self._lock:
             schedule.attended[user] = time.time()
@@ -330,6 +363,7 @@ class Hub(Role, Runnable):
             yield visible
 
     def _why_missing(self, user: str, number: int) -> str:
+        """Return the error message for a run that was deleted, does not exist, or belongs to another user."""
         with suppress(OSError, CommandError):
             for line in self._record.lines():
                 is_visible = user in (line.owner, *self._settings().admins)

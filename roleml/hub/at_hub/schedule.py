@@ -60,11 +60,15 @@ class Ticket:
 
     @property
     def needed(self) -> int:
+        """The least number of devices with which the run can start or go on."""
         return self.fleet.at_least or len(self.actors) or 1
 
     def begin_again(self) -> None:
         """Queue the run under a new token, so that devices discard their parts of it."""
-        self.state, self.token, self.hosts, self.waits = "queued", _new_token(), {}, True
+        self.state = "queued"
+        self.token = _new_token()
+        self.hosts = {}
+        self.waits = True
 
 
 @dataclass
@@ -79,6 +83,7 @@ class Member:
 
     @property
     def works(self) -> bool:
+        """True if the device is online and not paused."""
         return self.online and not self.told.paused
 
 
@@ -129,23 +134,28 @@ class Schedule:
         return [each for each in self.tickets.values() if each.state in OPEN]
 
     def check_in(self, name: str, told: CheckIn, now: float) -> None:
+        """Store the state that the device `name` has reported, and update the rosters of the open runs."""
         before = self.members.get(name)
         self.members[name] = Member(told, now, before.available if before and told.paused else now)
         if before is None:
             self._order = None
-        if before is None or not before.online or _decisive(before.told) != _decisive(told):
-            self._update(name)
+        if before is None or not before.online or _scheduling_state(before.told) != _scheduling_state(told):
+            self._update_rosters(name)
 
     def lose(self, name: str, now: float) -> None:
+        """Mark a device as offline."""
         member = self.members.get(name)
         if member is not None:
-            member.available, member.online = now if member.works else member.available, False
-            self._update(name)
+            if member.works:
+                member.available = now
+            member.online = False
+            self._update_rosters(name)
 
     def remove(self, name: str) -> None:
+        """Forget a device that the hub no longer admits."""
         del self.members[name]
         self._order = None
-        self._update(name)
+        self._update_rosters(name)
 
     def excuse_devices(self, begin: float, end: float) -> None:
         """Do not count a time in which no device could reach the hub as an absence."""
@@ -156,7 +166,7 @@ class Schedule:
             member.available += max(0.0, end - max(begin, member.available))
 
     def excuse_users(self, now: float) -> None:
-        """Count the time for which runs are unattended from now, since users cannot reach the hub."""
+        """Restart the clock of `unattended_s` for all runs, because users cannot reach the hub."""
         self._since = now
 
     def orders(self, name: str) -> Orders:
@@ -172,8 +182,11 @@ class Schedule:
         )
 
     def activity(self, name: str, ticket: Ticket) -> Activity:
+        """Return the last reported state of a run's process on the machine `name`."""
         member = self.members.get(name)
-        return member.told.parts.get(ticket.token, _STARTING) if member else _STARTING
+        if member:
+            return member.told.parts.get(ticket.token, _STARTING)
+        return _STARTING
 
     def present(self, ticket: Ticket) -> list[str]:
         """Return the devices of an open run that can work for it now."""
@@ -182,22 +195,26 @@ class Schedule:
 
     def undecided(self, ticket: Ticket) -> list[str]:
         """Return the connected machines whose verdict on a queued run is due, as of the last `advance`."""
-        return self._in_order(self._roster(ticket).due)
+        return self._sort_machines(self._roster(ticket).due)
 
     def end(self, ticket: Ticket, state: str, reason: str, now: float) -> None:
-        ticket.last, ticket.present = self.activity(HUB, ticket), len(self.present(ticket))
-        ticket.state, ticket.reason, ticket.ended = state, reason, now
+        """Give an open run its final state, and forget the oldest ended runs beyond `KEPT_RUNS`."""
+        ticket.last = self.activity(HUB, ticket)
+        ticket.present = len(self.present(ticket))
+        ticket.state = state
+        ticket.reason = reason
+        ticket.ended = now
         del self._rosters[ticket.number]
         self._ended.append(ticket)
         self._has_news = True
-        for number in [number for number, each in self.tickets.items() if each.state not in OPEN][
-            :-KEPT_RUNS
-        ]:
+        ended_numbers = [number for number, each in self.tickets.items() if each.state not in OPEN]
+        for number in ended_numbers[:-KEPT_RUNS]:
             del self.tickets[number]
 
     def take_ended(self) -> list[Ticket]:
         """Return the runs that have ended since the last call."""
-        ended, self._ended = self._ended, []
+        ended = self._ended
+        self._ended = []
         return ended
 
     def advance(self, now: float) -> bool:
@@ -206,44 +223,54 @@ class Schedule:
             if member.online and now - member.seen > SILENT_S:
                 self.lose(name, member.available)
         for ticket in self.open:
-            if (refusals := self._roster(ticket).refusals) != ticket.refusals:
-                ticket.refusals = {name: refusals[name] for name in self._in_order(refusals.keys())}
-            if (ending := self._ending(ticket, now)) is not None:
+            refusals = self._roster(ticket).refusals
+            if refusals != ticket.refusals:
+                ticket.refusals = {name: refusals[name] for name in self._sort_machines(refusals.keys())}
+            ending = self._final_state(ticket, now)
+            if ending is not None:
                 self.end(ticket, *ending, now)
             elif ticket.state == "running" and ticket.waits:
-                self._leave_behind(ticket, now)
-        has_news, self._has_news, reserved = self._has_news, False, set[str]()
-        for ticket in self.open if has_news else ():
+                self._stop_waiting_for_absent(ticket, now)
+        if not self._has_news:
+            return False
+        self._has_news = False
+        reserved: set[str] = set()
+        for ticket in self.open:
             if ticket.state == "queued":
-                ticket.reason = self._start(ticket, reserved, now)
-        return has_news
+                ticket.reason = self._try_to_start(ticket, reserved, now)
+        return True
 
     def _roster(self, ticket: Ticket) -> _Roster:
+        """Return the machines of an open run by their state. A run with a new token gets a new roster."""
         roster = self._rosters.get(ticket.number)
         if roster is None or roster.token != ticket.token:
             roster = _Roster(ticket.token, set(ticket.hosts.values()))
-            roster.refusals = dict(ticket.refusals) if ticket.hosts else {}
+            if ticket.hosts:
+                roster.refusals = dict(ticket.refusals)
             for name in {HUB, *(roster.asked or self.members)}:
-                self._enter(name, ticket, roster)
-            self._rosters[ticket.number], self._has_news = roster, True
+                self._update_roster(name, ticket, roster)
+            self._rosters[ticket.number] = roster
+            self._has_news = True
         return roster
 
-    def _update(self, name: str) -> None:
+    def _update_rosters(self, name: str) -> None:
         self._has_news = True
         for ticket in self.open:
-            self._enter(name, ticket, self._roster(ticket))
+            self._update_roster(name, ticket, self._roster(ticket))
 
-    def _enter(self, name: str, ticket: Ticket, roster: _Roster) -> None:
+    def _update_roster(self, name: str, ticket: Ticket, roster: _Roster) -> None:
         """Bring the roster of a run up to date for one machine."""
-        member, token = self.members.get(name), ticket.token
+        member = self.members.get(name)
+        token = ticket.token
         if not ticket.hosts:
-            _include(roster.asked, name, self._fits(name, ticket))
+            _set_membership(roster.asked, name, self._fits(name, ticket))
         is_asked = name == HUB or name in roster.asked
         if ticket.hosts and not is_asked:
             return
         if member is None:
             refusal = roster.refusals.get(HUB) if name == HUB else "it was removed from the hub"
-            is_undecided, is_unapproved = name == HUB, False
+            is_undecided = name == HUB
+            is_unapproved = False
         else:
             refusal = member.told.verdicts.get(token) or self.activity(name, ticket).error
             if self.activity(name, ticket).data_changed and name not in ticket.changed_data:
@@ -254,33 +281,41 @@ class Schedule:
         if refusal and is_asked:
             roster.refusals[name] = refusal
         is_willing = name in roster.asked and not refusal and not (ticket.hosts and is_unapproved)
-        if (is_able := is_willing and self._works(name)) != (name in roster.able):
+        is_able = is_willing and self._works(name)
+        if is_able != (name in roster.able):
             roster.hosts = None
-        _include(roster.able, name, is_able)
-        _include(roster.undecided, name, is_undecided)
-        _include(roster.unapproved, name, is_unapproved)
+        _set_membership(roster.able, name, is_able)
+        _set_membership(roster.undecided, name, is_undecided)
+        _set_membership(roster.unapproved, name, is_unapproved)
 
     def _works(self, name: str) -> bool:
+        """Return True if a machine is online and not paused."""
         return name in self.members and self.members[name].works
 
     def _fits(self, name: str, ticket: Ticket) -> bool:
-        member, wish = self.members.get(name), ticket.fleet
+        """Return True if a device has the labels and the name that the run's section `fleet` asks for."""
+        member = self.members.get(name)
+        wish = ticket.fleet
         if member is None or name == HUB:
             return False
         return set(wish.labels) <= set(member.told.labels) and bool(match_actors([name], wish.devices))
 
-    def _in_order(self, names: Set[str]) -> list[str]:
+    def _sort_machines(self, names: Set[str]) -> list[str]:
         """Sort the names of machines: the hub, the members, and removed devices."""
         if not names:
             return []
         if self._order is None:
             self._order = [HUB, *sort_naturally([name for name in self.members if name != HUB])]
         known = [name for name in self._order if name in names]
-        return known if len(known) == len(names) else known + sort_naturally(list(names - set(known)))
+        if len(known) == len(names):
+            return known
+        return known + sort_naturally(list(names - set(known)))
 
-    def _ending(self, ticket: Ticket, now: float) -> tuple[str, str] | None:
+    def _final_state(self, ticket: Ticket, now: float) -> tuple[str, str] | None:
         """Return the final state of a run with its reason, if the run has to end."""
-        wish, failure, roster = ticket.fleet, "failed" if ticket.hosts else "refused", self._roster(ticket)
+        wish = ticket.fleet
+        failure = "failed" if ticket.hosts else "refused"
+        roster = self._roster(ticket)
         if self.activity(HUB, ticket).state == "finished":
             return "finished", ticket.reason
         if wish.max_seconds and ticket.began is not None and now - ticket.began > wish.max_seconds:
@@ -297,7 +332,7 @@ class Schedule:
             return failure, f"it needs {counted(ticket.needed, 'device')}, and {left} can take part"
         return None
 
-    def _leave_behind(self, ticket: Ticket, now: float) -> None:
+    def _stop_waiting_for_absent(self, ticket: Ticket, now: float) -> None:
         """Stop waiting for absent devices, if one has failed or is away for too long, and enough are left."""
         roster = self._roster(ticket)
         if not ticket.needed <= len(roster.able) < len(roster.asked):
@@ -309,21 +344,24 @@ class Schedule:
             if name in ticket.refusals or min(now, heard) - self.members[name].available > ticket.fleet.wait_s
         ]
         if gone:
-            ticket.waits, ticket.reason = False, f"it went on without {', '.join(sort_naturally(gone))}"
+            ticket.waits = False
+            ticket.reason = f"it went on without {', '.join(sort_naturally(gone))}"
             self._has_news = True
 
-    def _start(self, ticket: Ticket, reserved: set[str], now: float) -> str:
+    def _try_to_start(self, ticket: Ticket, reserved: set[str], now: float) -> str:
         """Start a run, or return why it waits. If it only waits for other runs, it reserves its devices."""
         roster = self._roster(ticket)
         roster.due = roster.undecided - roster.unapproved
         if roster.hosts is None:
-            roster.hosts = _placed(ticket.actors, self._in_order(roster.able))
-        hosts, devices = roster.hosts, set(roster.hosts.values())
+            roster.hosts = _assign_devices(ticket.actors, self._sort_machines(roster.able))
+        hosts = roster.hosts
+        devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
             lack = f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
-            return lack + self._unfit(ticket) + self._absent(roster)
-        if unapproved := roster.unapproved & devices:
-            return f"it waits for the approval of {abbreviate_names(self._in_order(unapproved))}"
+            return lack + self._describe_wishes(ticket) + self._describe_absent(roster)
+        unapproved = roster.unapproved & devices
+        if unapproved:
+            return f"it waits for the approval of {abbreviate_names(self._sort_machines(unapproved))}"
         ahead = not reserved.isdisjoint(devices)
         reserved |= devices
         if roster.due:
@@ -342,7 +380,9 @@ class Schedule:
         if ahead or not self._has_room(ticket, devices):
             return "other runs come first"
         reserved -= devices
-        ticket.state, ticket.hosts, ticket.began = "running", hosts, now
+        ticket.state = "running"
+        ticket.hosts = hosts
+        ticket.began = now
         ticket.labelled = {
             label: [name for name in hosts.values() if label in self.members[name].told.labels]
             for label in ticket.labelled
@@ -350,24 +390,25 @@ class Schedule:
         ticket.token = _new_token()  # all devices that were asked know the old one
         return ""
 
-    def _unfit(self, ticket: Ticket) -> str:
-        """Name the run's wishes, if they exclude devices."""
+    def _describe_wishes(self, ticket: Ticket) -> str:
+        """Return words such as " with the label gpu" if the run's section `fleet` excludes devices."""
         if len(self._roster(ticket).asked) == len(self.members) - (HUB in self.members):
             return ""
         wish = ticket.fleet
         names = [] if wish.devices == FleetOptions.devices else [f"a name that matches '{wish.devices}'"]
         return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
 
-    def _absent(self, roster: _Roster) -> str:
+    def _describe_absent(self, roster: _Roster) -> str:
         """Name the devices that a queued run could have if they worked."""
-        names = self._in_order(roster.asked - roster.able - roster.refusals.keys())
-        return "".join(
-            f"; {state}: {abbreviate_names(these)}"
-            for state, online in (("offline", False), ("paused", True))
-            if (these := [name for name in names if self.members[name].online == online])
-        )
+        names = self._sort_machines(roster.asked - roster.able - roster.refusals.keys())
+        by_state = {
+            "offline": [name for name in names if not self.members[name].online],
+            "paused": [name for name in names if self.members[name].online],
+        }
+        return "".join(f"; {state}: {abbreviate_names(each)}" for state, each in by_state.items() if each)
 
     def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
+        """Return True if the hub and these devices can take the run beside those that they already have."""
         runs = Counter[str]()
         for other in (each for each in self.open if each.hosts):
             common = devices & self._roster(other).asked
@@ -377,7 +418,7 @@ class Schedule:
         return all(runs[name] < self.members[name].told.max_runs for name in (HUB, *devices))
 
 
-def _decisive(told: CheckIn) -> object:
+def _scheduling_state(told: CheckIn) -> object:
     """Return the part of a check-in on which rosters and starts depend. The rest changes each second."""
     faults = {
         t: (each.error, each.data_changed)
@@ -387,11 +428,14 @@ def _decisive(told: CheckIn) -> object:
     return told.labels, told.max_runs, told.paused, told.verdicts, told.unapproved, faults
 
 
-def _include(names: set[str], name: str, is_included: bool) -> None:
-    (names.add if is_included else names.discard)(name)
+def _set_membership(names: set[str], name: str, is_included: bool) -> None:
+    if is_included:
+        names.add(name)
+    else:
+        names.discard(name)
 
 
-def _placed(actors: list[str], devices: list[str]) -> dict[str, str]:
+def _assign_devices(actors: list[str], devices: list[str]) -> dict[str, str]:
     """Give each actor the device of its name, or else the next one."""
     named = {name: name for name in devices if name in actors or not actors}
     rest = ([name for name in names if name not in named] for names in (actors, devices))

@@ -85,8 +85,9 @@ class Store:
         Raises the errors of `Place`, and CommandError if the only copies are damaged, or if any copy has a
         later format. That copy may be the newest one, so the other must not replace it.
         """
-        stored = [value for each in self._copies if (value := each.place.get(QUEUE)) is not None]
-        states = [state for state in map(_decoded, stored) if state is not None]
+        values = [each.place.get(QUEUE) for each in self._copies]
+        stored = [value for value in values if value is not None]
+        states = [state for state in map(_decode_state, stored) if state is not None]
         if stored and not states:
             raise CommandError("the hub's queue is damaged; restore its folder from a backup")
         newest = max(states, key=lambda state: state.revision, default=State())
@@ -94,7 +95,8 @@ class Store:
         submissions = {}
         for digest in (ticket.digest for ticket in newest.tickets if ticket.state in OPEN):
             for copy in self._copies:
-                if (value := copy.place.get(digest)) is not None:
+                value = copy.place.get(digest)
+                if value is not None:
                     submissions[digest] = value
                     copy.submissions.add(digest)
         return newest, submissions
@@ -107,26 +109,29 @@ class Store:
             if copy.state is self._state:
                 continue
             try:
-                self._update(copy, submissions)
+                self._write_copy(copy, submissions)
             except (OSError, MsgConnectionError) as error:
                 if not copy.failing:
                     logger.warning("a copy of the queue cannot be written; trying again: %s", error)
                 copy.failing = True
         return any(copy.state is self._state for copy in self._copies)
 
-    def _update(self, copy: _Copy, submissions: Mapping[str, bytes]) -> None:
+    def _write_copy(self, copy: _Copy, submissions: Mapping[str, bytes]) -> None:
+        """Write the state and the new submissions to one place, and delete those of ended runs there."""
         for digest in submissions.keys() - copy.submissions:
             copy.place.put(digest, submissions[digest])
             copy.submissions.add(digest)
         stored = {"format": FORMAT, **asdict(self._state)}
         copy.place.put(QUEUE, zlib.compress(json.dumps(stored).encode()))
-        copy.state, copy.failing = self._state, False
+        copy.state = self._state
+        copy.failing = False
         for digest in copy.submissions - submissions.keys():
             copy.place.delete(digest)
             copy.submissions.remove(digest)
 
 
-def _decoded(value: bytes) -> State | None:
+def _decode_state(value: bytes) -> State | None:
+    """Return the state in a stored copy of the queue, or None with a warning if the copy is damaged."""
     try:
         return from_mapping(State, checked_content(json.loads(zlib.decompress(value)), "the hub's queue"))
     except (zlib.error, ValueError, TypeError) as error:

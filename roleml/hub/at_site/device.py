@@ -24,12 +24,12 @@ from roleml.hub.common.messages import (
     Orders,
     from_mapping,
 )
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.censor import public_check_in
 from roleml.hub.site_rules.keyring import Keyring
 from roleml.hub.site_rules.policy import refusal_reason, use_of
-from roleml.hub.site_rules.proposal import Use
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.interfaces import Runnable
@@ -66,13 +66,16 @@ class Device(Role, Runnable):
         record: SiteRecord | None = None,
     ) -> None:
         super().__init__()
-        self._keys, self._record = keys or Keyring(), record
-        self._settings, self._parts = settings, parts
+        self._keys = keys or Keyring()
+        self._record = record
+        self._settings = settings
+        self._parts = parts
         self._submissions: dict[str, bytes] = {}
         self._verdicts: dict[str, str] = {}
         self._unapproved: list[str] = []
         self._judged: dict[str, _Judged] = {}
-        self._due, self._ended = threading.Event(), False
+        self._due = threading.Event()
+        self._ended = False
 
     @EventHandler("hub", "changed")
     def on_changed(self, source: RoleInstanceID, args: Args, payloads: Payloads) -> None:
@@ -91,7 +94,8 @@ class Device(Role, Runnable):
             except RoleInteractionError:
                 news = "the hub is offline; waiting for it"
             if news != said and not self._ended:
-                logger.info("%s", said := news)
+                said = news
+                logger.info("%s", news)
             self._due.wait(BUSY_S if self._judged or self._parts.activities() else IDLE_S)
 
     def stop(self) -> None:
@@ -99,7 +103,9 @@ class Device(Role, Runnable):
         self._due.set()
 
     def _check_in(self) -> Orders:
-        settings, parts = self._settings(), self._parts
+        """Report to the hub, judge the runs in its answer, and pass the accepted ones to the supervisor."""
+        settings = self._settings()
+        parts = self._parts
         told = CheckIn(
             roleml.__version__,
             settings.labels,
@@ -115,7 +121,7 @@ class Device(Role, Runnable):
         orders = from_mapping(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
         if not orders.refusal and self._keys.update(settings, orders.keys):
             self._judged = {}
-        found = {each.token: self._submission(each.token) for each in orders.runs}
+        found = {each.token: self._fetch_submission(each.token) for each in orders.runs}
         self._submissions = {token: packed for token, packed in found.items() if packed}
         runs = [each for each in orders.runs if each.token in self._submissions]
         self._judged = {each.token: self._judge(settings, each) for each in runs}
@@ -129,16 +135,19 @@ class Device(Role, Runnable):
             self._due.set()
         return orders
 
-    def _submission(self, token: str) -> bytes | None:
+    def _fetch_submission(self, token: str) -> bytes | None:
+        """Return a run's packed submission from the cache or the hub, or None if the run has ended."""
         packed: bytes | None = self._submissions.get(token) or self.call(
             HUB_ROLE, "get-submission", {"token": token}
         )
         return packed
 
     def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
-        if (known := self._judged.get(run.token)) is not None and known.basis == (settings, run):
+        known = self._judged.get(run.token)
+        if known is not None and known.basis == (settings, run):
             return known
-        submission, use = None, Use()
+        submission = None
+        use = Use()
         try:
             submission = Submission.unpack(self._submissions[run.token])
             reason = refusal_reason(settings, run, submission) or self._keys.refusal(run.hosts.values())
@@ -164,6 +173,7 @@ class Device(Role, Runnable):
             return reason
 
     def _record_ends(self, orders: Orders) -> None:
+        """Record the end of each open run that the hub no longer offers."""
         unjudged = [each.number for each in orders.runs if each.token not in self._judged]
         digests = [each.submission.digest for each in self._judged.values() if each.submission]
         if self._record is not None:

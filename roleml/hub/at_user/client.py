@@ -39,11 +39,11 @@ class HubClient(Role):
 
     def submit(self, submission: Submission) -> int | None:
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
-        return self._order("submit", packed=submission.pack())
+        return self._send_order("submit", packed=submission.pack())
 
     def stop_run(self, number: int) -> bool:
         """Stop a run. False means that the broker stores the order for an offline hub."""
-        return self._order("stop-run", number=number) is not None
+        return self._send_order("stop-run", number=number) is not None
 
     def delete_run(self, number: int) -> None:
         """Delete an ended run with its files. Only admins may."""
@@ -55,9 +55,11 @@ class HubClient(Role):
         return [from_mapping(Line, each) for each in found["lines"]], found["faults"]
 
     def overview(self) -> Overview:
+        """Return the hub's devices, and the runs that this user may see."""
         return from_mapping(Overview, self.ask("overview"))
 
     def view(self, number: int) -> RunView:
+        """Return the current state of one run."""
         return from_mapping(Overview, self.ask("overview", number=number)).runs[0]
 
     def follow(self, number: int) -> Iterator[RunView | None]:
@@ -81,11 +83,12 @@ class HubClient(Role):
 
     def ask(self, service: str, **args: Any) -> Any:
         """Call a service of `roleml.hub.at_hub.role.Hub`."""
-        with _translated():
+        with _translate_hub_errors():
             return self.call(HUB_ROLE, service, args)
 
-    def _order(self, channel: str, **args: Any) -> int | None:
-        with _translated():
+    def _send_order(self, channel: str, **args: Any) -> int | None:
+        """Call a task of the hub, and return the run's number. Return None if the hub is offline."""
+        with _translate_hub_errors():
             task = self.call_task(HUB_ROLE, channel, args)
             while True:
                 try:
@@ -98,7 +101,8 @@ class HubClient(Role):
 
 
 @contextmanager
-def _translated() -> Iterator[None]:
+def _translate_hub_errors() -> Iterator[None]:
+    """Turn a refusal by the hub into CommandError, and its absence into MsgConnectionError."""
     try:
         yield
     except CallerError as error:
@@ -115,7 +119,8 @@ def _translated() -> Iterator[None]:
 def connect(broker: str | None = None, name: str | None = None) -> Iterator[HubClient]:
     """Connect to the broker of a hub. `user_login` describes the arguments."""
     user, url = user_login(broker, name)
-    actor, client = BaseActor(Context.build(ActorProfile(new_session(user))), broker=url), HubClient()
+    actor = BaseActor(Context.build(ActorProfile(new_session(user))), broker=url)
+    client = HubClient()
     try:
         actor.add_role(OBSERVER_ROLE, client)
         actor.start()

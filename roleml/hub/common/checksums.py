@@ -20,7 +20,8 @@ SECRET = "checksum-secret"
 
 def machine_secret(folder: Path) -> str:
     """Return the secret in the folder of a machine. The first call creates it."""
-    if not (file := folder / SECRET).exists():
+    file = folder / SECRET
+    if not file.exists():
         replace_text(file, secrets.token_hex(16))
     return file.read_text(encoding="utf-8")
 
@@ -40,8 +41,10 @@ class PartChecksum:
     """The checksum of a device's data in one run. A change remains known, even if it is undone later."""
 
     def __init__(self, folder: Path, configs: Mapping[str, Any], secret: str) -> None:
-        self._first, self._other = folder / "first-checksum", folder / "other-checksum"
-        self._configs, self._secret = configs, secret
+        self._first = folder / "first-checksum"
+        self._other = folder / "other-checksum"
+        self._configs = configs
+        self._secret = secret
 
     def __call__(self) -> str | None:
         """Read the data again. Return the checksum of their first change, or else the one they began with."""

@@ -43,7 +43,8 @@ def login(
         parts = urlsplit(url)
         if password and parts.username and not parts.password and "password_file=" not in parts.query:
             url = url.replace(f"//{parts.username}", f"//{parts.username}:{quote(password, safe='')}", 1)
-        vhost, user = unquote(parts.path[1:]), unquote(parts.username or "")
+        vhost = unquote(parts.path[1:])
+        user = unquote(parts.username or "")
         name = name or (user or os.environ.get("ROLEML_BROKER_USER", "")).removeprefix(f"{vhost}.")
         if name in ("", "{actor}"):
             raise ValueError("the broker URL has no user: write amqp://NAME@host/vhost, or add --name NAME")

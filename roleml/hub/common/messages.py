@@ -20,7 +20,8 @@ HUB_ROLE = RoleInstanceID(HUB, "hub")
 #: The states of a run that has not ended. The others are finished, failed, stopped and refused.
 OPEN = ("queued", "running")
 #: The interval of a device's check-ins with and without a run. The hub's event `changed` shortens the wait.
-BUSY_S, IDLE_S = 1.0, 10.0
+BUSY_S = 1.0
+IDLE_S = 10.0
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
 
@@ -150,23 +151,31 @@ class Overview:
 
 def from_mapping(cls: type[T], value: Any) -> T:
     """Undo `dataclasses.asdict`. Raises TypeError for a missing field, or a value of a wrong type."""
-    return cast(T, _parsed(cls, value))
+    return cast(T, _convert(cls, value))
 
 
 _hints = cache(get_type_hints)
 
 
-def _parsed(hint: Any, value: Any) -> Any:
-    kind, inner = get_origin(hint) or hint, get_args(hint)
+def _convert(hint: Any, value: Any) -> Any:
+    """Check a decoded value against a type hint, and build the dataclasses that the hint names."""
+    kind = get_origin(hint) or hint
+    inner = get_args(hint)
     if kind is Any:
         return value
     if kind is UnionType:  # X | None
-        return None if value is None else _parsed(inner[0], value)
-    expected: Any = dict if is_dataclass(kind) else int | float if kind is float else kind
+        return None if value is None else _convert(inner[0], value)
+    expected: Any = kind
+    if is_dataclass(kind):
+        expected = dict
+    elif kind is float:
+        expected = int | float
     if not isinstance(value, expected):
         raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
     if is_dataclass(kind):
-        return hint(**{key: _parsed(each, value[key]) for key, each in _hints(hint).items() if key in value})
+        return hint(**{key: _convert(each, value[key]) for key, each in _hints(hint).items() if key in value})
     if kind is dict:
-        return {_parsed(inner[0], key): _parsed(inner[1], each) for key, each in value.items()}
-    return [_parsed(inner[0], each) for each in value] if kind is list else value
+        return {_convert(inner[0], key): _convert(inner[1], each) for key, each in value.items()}
+    if kind is list:
+        return [_convert(inner[0], each) for each in value]
+    return value

@@ -20,7 +20,7 @@ from typing import IO
 
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
-from roleml.hub.site_rules.proposal import Use
+from roleml.hub.common.site_use import Use
 
 
 @dataclass(frozen=True)
@@ -60,48 +60,50 @@ class Record:
     _last: bytes
 
     def __init__(self, file: Path) -> None:
-        self.file, self._lock = file, threading.RLock()
-        self._forget()
+        self.file = file
+        self._lock = threading.RLock()
+        self._reset()
 
     def lines(self) -> list[Line]:
-        with self._current():
+        with self._up_to_date():
             return list(self._lines)
 
     def faults(self) -> list[str]:
         """Return a sentence for each place at which the file is not as it was written."""
-        with self._current():
+        with self._up_to_date():
             return list(self._faults)
 
     def add(self, line: Line) -> None:
         """Append a line, and return when it is on the disk."""
         with self._lock, self.file.open("a+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
-            if self._read(file):  # a crash or a full disk has cut off the last line
+            if self._read_new_lines(file):  # a crash or a full disk has cut off the last line
                 file.write(b"\n")
-                self._read(file)
+                self._read_new_lines(file)
             now = datetime.datetime.now().astimezone().isoformat(timespec="seconds")
-            fields, defaults = asdict(replace(line, time=now, previous=self._hash)), vars(Line("", -1))
+            fields = asdict(replace(line, time=now, previous=self._last_hash))
+            defaults = vars(Line("", -1))
             written = {"time": now} | {key: each for key, each in fields.items() if each != defaults[key]}
             file.write(json.dumps(written).encode() + b"\n")
             file.flush()
             os.fsync(file.fileno())
 
     @contextmanager
-    def _current(self) -> Iterator[None]:
-        """Hold the lock, with all lines that anybody has added."""
+    def _up_to_date(self) -> Iterator[None]:
+        """Hold the lock, after reading the lines that any process has added to the file."""
         with self._lock:
             try:
                 with self.file.open("rb") as file:
-                    self._read(file)
+                    self._read_new_lines(file)
             except FileNotFoundError:
-                self._forget()
+                self._reset()
             yield
 
-    def _read(self, file: IO[bytes]) -> bool:
-        """Take the new lines. Return true if an incomplete one follows."""
+    def _read_new_lines(self, file: IO[bytes]) -> bool:
+        """Read and verify the lines since the last call. Return True if the last one is incomplete."""
         file.seek(self._offset - len(self._last))
         if file.read(len(self._last)) != self._last:  # the file was replaced
-            self._forget()
+            self._reset()
             file.seek(0)
         for text in file:
             if not text.endswith(b"\n"):
@@ -112,21 +114,28 @@ class Record:
             except (ValueError, TypeError):
                 self._faults.append(f"{place} is damaged")
             else:
-                if line.previous != self._hash:
+                if line.previous != self._last_hash:
                     self._faults.append(f"a line before {place} was changed or deleted")
-                self._take(line)
+                self._apply_line(line)
             self._count += 1
-            self._offset, self._last = self._offset + len(text), text
+            self._offset = self._offset + len(text)
+            self._last = text
         return False
 
     @property
-    def _hash(self) -> str:
-        return hashlib.sha256(self._last).hexdigest() if self._last else ""
+    def _last_hash(self) -> str:
+        if self._last:
+            return hashlib.sha256(self._last).hexdigest()
+        return ""
 
-    def _take(self, line: Line) -> None:
+    def _apply_line(self, line: Line) -> None:
+        """Update the state in memory with a line that was read from the file."""
         self._lines.append(line)
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
+        """Discard the state in memory, so that the file is read from its beginning."""
         self._lines: list[Line] = []
         self._faults: list[str] = []
-        self._offset, self._count, self._last = 0, 0, b""
+        self._offset = 0
+        self._count = 0
+        self._last = b""

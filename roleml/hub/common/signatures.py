@@ -66,6 +66,7 @@ def _private_key(file: Path) -> Ed25519PrivateKey:
 
 
 def is_signed_by(content: bytes, signature: bytes, public: str) -> bool:
+    """Return True if the signature of `content` matches the hexadecimal public key `public`."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

@@ -20,26 +20,32 @@ _PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
 
 def progress_cells(run: RunView) -> list[str]:
     """Return the position, the main metric, the devices and the duration. Each may be empty."""
-    name = next((name for name in run.metrics if "accuracy" in name), next(iter(run.metrics), ""))
-    return [
-        run.position,
-        name and f"{name} {run.metrics[name]:.4g}",
-        f"{run.present} of {counted(len(run.hosts), 'device')}" if run.hosts else "",
-        clock(run.seconds) if run.hosts else "",
-    ]
+    metric = ""
+    if run.metrics:
+        accuracies = [name for name in run.metrics if "accuracy" in name]
+        name = (accuracies or list(run.metrics))[0]
+        metric = f"{name} {run.metrics[name]:.4g}"
+    if not run.hosts:
+        return [run.position, metric, "", ""]
+    return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'device')}", clock(run.seconds)]
 
 
 def state_and_refusals(run: RunView) -> list[str]:
     """Return the state with its reason, and a line for each refusal."""
-    joint, reason, causes = " " if run.reason.startswith("by ") else ": ", run.reason, dict[str, str]()
+    joint = " " if run.reason.startswith("by ") else ": "
+    reason = run.reason
+    causes = dict[str, str]()
     for machine, error in run.refusals.items():
         effect, actor, cause = split_failure(error)
-        reason = effect if effect and machine == HUB and run.state == "failed" else reason
-        device = run.hosts.get(actor, machine)
-        causes[machine if device in run.refusals else device] = cause
+        if effect and machine == HUB and run.state == "failed":
+            reason = effect
+        origin = run.hosts.get(actor, machine)
+        if origin in run.refusals:  # that device has a line of its own
+            origin = machine
+        causes[origin] = cause
     return [
         joint.join(filter(None, [run.state, reason])),
-        *(f"{who}: {why}" for who, why in _grouped(causes)),
+        *(f"{who}: {why}" for who, why in _group_by_text(causes)),
     ]
 
 
@@ -60,12 +66,12 @@ def plain_error(text: str) -> str:
 
 
 def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
-    """Return all that explains the state of a run."""
+    """Return lines with the reason for a run's state, its refusals and warnings, and the awaited devices."""
     verb = "waiting for" if run.state in OPEN else "not yet ended on"
     return [
         *state_and_refusals(run)[not run.reason :],
         *(f"warning: {each}" for each in run.warnings if warnings),
-        *(f"{verb} {who} ({why})" for who, why in _grouped(run.waiting)),
+        *(f"{verb} {who} ({why})" for who, why in _group_by_text(run.waiting)),
     ]
 
 
@@ -91,16 +97,20 @@ def device_table(devices: Sequence[DeviceView]) -> list[str]:
 def status_lines(overview: Overview) -> list[str]:
     """Return the devices, and the runs that have not ended."""
     runs = [run for run in overview.runs if run.state in OPEN]
-    return [*device_table(overview.devices), *(["", *run_table(runs)] if runs else [])]
+    lines = device_table(overview.devices)
+    if runs:
+        lines += ["", *run_table(runs)]
+    return lines
 
 
 def abbreviate_names(names: Sequence[str]) -> str:
+    """Join names with commas. A long list ends with "and 3 more"."""
     more = f" and {len(names) - MOST_NAMES} more" if names[MOST_NAMES:] else ""
     return ", ".join(names[:MOST_NAMES]) + more
 
 
-def _grouped(texts: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Join the names that have the same text."""
+def _group_by_text(texts: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Turn a text for each machine into pairs of names and their common text: `("a, b", "offline")`."""
     names = defaultdict[str, list[str]](list)
     for name, text in texts.items():
         names[text].append(name)

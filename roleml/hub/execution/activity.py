@@ -34,7 +34,7 @@ def next_activity(
         call for report in by_actor.values() for call in report["waiting_for"] if call["kind"] != "control"
     ]
     awaited = sorted({call["target"].partition("/")[0] for call in calls} - by_actor.keys())
-    before = replace(before, nbytes=_sent(by_actor.values()))
+    before = replace(before, nbytes=_bytes_sent(by_actor.values()))
     oldest = max(handlers_in(by_actor), key=lambda each: each.for_s, default=None)
     if oldest is None:
         return replace(before, waits_for=awaited, handler="", for_s=0.0, usual_s=None, idle_s=0.0)
@@ -53,7 +53,8 @@ class Reporter:
     """The thread that reports. It ends the process if the supervisor is gone, or memory exceeds its limit."""
 
     def __init__(self, pipe: int, memory_mb: int | None) -> None:
-        self._pipe, self._memory_mb = pipe, memory_mb
+        self._pipe = pipe
+        self._memory_mb = memory_mb
         self._lock = threading.RLock()
         self._activity = Activity()
         self.actors: list[BaseActor] = []
@@ -62,10 +63,12 @@ class Reporter:
         threading.Thread(target=self._watch, name="roleml-activity", daemon=True).start()
 
     def update(self, **fields: Any) -> None:
+        """Set fields of the `Activity` for the next report."""
         with self._lock:
             self._activity = replace(self._activity, **fields)
 
     def on_progress(self, progress: Progress) -> None:
+        """Put the current round and its main metrics into the next report."""
         metrics = list(progress.steps[-1].metrics.items()) if progress.steps else []
         metrics.sort(key=lambda each: "accuracy" not in each[0])  # tables show it, so it must not be cut off
         self.update(position=progress.position, metrics=dict(metrics[:MOST_METRICS]))
@@ -73,36 +76,37 @@ class Reporter:
     def leave(self, code: int, **fields: Any) -> NoReturn:
         """Send a last report, and end the process without waiting for its threads."""
         with self._lock:
-            self.update(**fields, nbytes=_sent(each.report() for each in self.actors))
-            self._send()
+            self.update(**fields, nbytes=_bytes_sent(each.report() for each in self.actors))
+            self._write_report()
             sys.stdout.flush()
             os._exit(code)
 
     def _watch(self) -> None:
-        at_s, used_s = time.monotonic(), _usage()[0]
+        """Report the activity each second, for ever. End the process if it uses too much memory."""
+        at_s = time.monotonic()
+        used_s = _usage()[0]
         while True:
             time.sleep(REPORT_S)
-            reports, now_s, (total_s, megabytes) = (
-                [each.report() for each in self.actors],
-                time.monotonic(),
-                _usage(),
-            )
+            reports = [each.report() for each in self.actors]
+            now_s = time.monotonic()
+            (total_s, megabytes) = _usage()
             if self._memory_mb is not None and megabytes > self._memory_mb:
                 error = f"the run needs {megabytes:.0f} MB of memory, and may use {self._memory_mb} MB"
                 self.leave(1, state="failed", error=error)
             with self._lock:
                 self._activity = next_activity(self._activity, reports, now_s - at_s, abs(total_s - used_s))
-                self._send()
-            at_s, used_s = now_s, total_s
+                self._write_report()
+            at_s = now_s
+            used_s = total_s
 
-    def _send(self) -> None:
+    def _write_report(self) -> None:
         try:
             os.write(self._pipe, f"{json.dumps(asdict(self._activity))}\n".encode())
         except BrokenPipeError:
             os.killpg(os.getpid(), signal.SIGKILL)  # this process leads its group
 
 
-def _sent(reports: Iterable[Mapping[str, Any]]) -> int:
+def _bytes_sent(reports: Iterable[Mapping[str, Any]]) -> int:
     return sum(each["sent"]["nbytes"] for each in reports if "sent" in each)
 
 
@@ -110,12 +114,13 @@ def _usage() -> tuple[float, float]:
     """Return the processor seconds and the megabytes of this process. On Linux, its children count too."""
     seconds = time.process_time()
     nbytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    for child_s, child_bytes in _children(os.getpid()):
-        seconds, nbytes = seconds + child_s, nbytes + child_bytes
+    for child_s, child_bytes in _usage_of_descendants(os.getpid()):
+        seconds = seconds + child_s
+        nbytes = nbytes + child_bytes
     return seconds, nbytes / 1e6
 
 
-def _children(pid: int) -> Iterator[tuple[float, int]]:
+def _usage_of_descendants(pid: int) -> Iterator[tuple[float, int]]:
     """Yield the processor seconds and the resident bytes of all descendants: see proc(5)."""
     with contextlib.suppress(OSError):  # a thread or a process has just ended
         for listed in Path(f"/proc/{pid}/task").glob("*/children"):
@@ -125,4 +130,4 @@ def _children(pid: int) -> Iterator[tuple[float, int]]:
                     (int(stat[11]) + int(stat[12])) / os.sysconf("SC_CLK_TCK"),
                     int(stat[21]) * resource.getpagesize(),
                 )
-                yield from _children(int(child))
+                yield from _usage_of_descendants(int(child))

@@ -48,7 +48,7 @@ class Journal(Role):
     def load_state_dict(self, state_dict: None) -> None: ...
 
     def add(self, role: str, channel: str, message: Message) -> None:
-        """Take an event that a role has emitted."""
+        """Remember an event that a role has emitted, if it has metrics."""
         if channel != METRICS:
             return
         with self._arrived:
@@ -78,7 +78,8 @@ class Journal(Role):
 
 def add_journal(actor: Actor, checksum: Callable[[], str | None] = lambda: None) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
-    actor.add_role(JOURNAL, journal := Journal(checksum))
+    journal = Journal(checksum)
+    actor.add_role(JOURNAL, journal)
     actor.when_emitted(journal.add)
 
 

@@ -47,7 +47,7 @@ class Network:
         self._broker = with_option(broker, "label", f"run {assignment.number} of {assignment.owner}")
         self._assignment = assignment
         self.on_declared = on_declared
-        self.suffix = f"-{self._secret('')[:24]}"
+        self.suffix = f"-{self._hash_with_token('')[:24]}"
         self._sessions: dict[str, str] = {}
         #: the name in the run for each name at the broker
         self.actors: dict[str, str] = {}
@@ -61,8 +61,9 @@ class Network:
     def session(self, actor: str) -> str:
         """Return the name of an actor at the broker."""
         if actor not in self._sessions:
-            session = f"{self._assignment.hosts.get(actor, HUB)}.@{self._secret(actor)[:8]}"
-            self.actors[session], self._sessions[actor] = actor, session
+            session = f"{self._assignment.hosts.get(actor, HUB)}.@{self._hash_with_token(actor)[:8]}"
+            self.actors[session] = actor
+            self._sessions[actor] = session
         return self._sessions[actor]
 
     def connect(self, placeholder: Transport) -> Transport:
@@ -72,7 +73,7 @@ class Network:
         at_hub = placeholder.name not in self._assignment.hosts
         return _RunTransport(placeholder.name, inner, self, at_hub=at_hub)
 
-    def _secret(self, name: str) -> str:
+    def _hash_with_token(self, name: str) -> str:
         return hashlib.sha256(f"{self._assignment.token} {name}".encode()).hexdigest()
 
 
@@ -81,9 +82,12 @@ class _RunTransport(Transport):
 
     def __init__(self, name: str, inner: Transport, network: Network, *, at_hub: bool) -> None:
         super().__init__(name)
-        self._inner, self._network, self._at_hub = inner, network, at_hub
+        self._inner = inner
+        self._network = network
+        self._at_hub = at_hub
         self._receiver: Receiver
-        self.keeps_tasks, self.stop_deadline = inner.keeps_tasks, inner.stop_deadline
+        self.keeps_tasks = inner.keeps_tasks
+        self.stop_deadline = inner.stop_deadline
 
     @property
     def has_broker(self) -> bool:
@@ -109,7 +113,10 @@ class _RunTransport(Transport):
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         if self.name == CONDUCTOR:
             self._network.commands.update(each.id for each in envelopes if each.kind is Kind.TASK)
-        outer = [e._replace(source=self._outer(e.source), target=self._outer(e.target)) for e in envelopes]
+        outer = [
+            e._replace(source=self._address_at_broker(e.source), target=self._address_at_broker(e.target))
+            for e in envelopes
+        ]
         self._inner.send(outer, self._network.censor(envelopes[0], body) if envelopes else body)
 
     def offer(self, endpoint: str, channel: str) -> None:
@@ -117,16 +124,17 @@ class _RunTransport(Transport):
         self._inner.offer(endpoint, channel + self._network.suffix)
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
-        channel, body = envelope.channel + self._network.suffix, self._network.censor(envelope, body)
+        channel = envelope.channel + self._network.suffix
+        body = self._network.censor(envelope, body)
         self._inner.publish(
-            envelope._replace(source=self._outer(envelope.source), channel=channel), body, stamps
+            envelope._replace(source=self._address_at_broker(envelope.source), channel=channel), body, stamps
         )
 
     def subscribe(self, source: Address, channel: str, filters: Filters = None) -> bool:
-        return self._inner.subscribe(self._outer(source), channel + self._network.suffix, filters)
+        return self._inner.subscribe(self._address_at_broker(source), channel + self._network.suffix, filters)
 
     def unsubscribe(self, source: Address, channel: str) -> None:
-        self._inner.unsubscribe(self._outer(source), channel + self._network.suffix)
+        self._inner.unsubscribe(self._address_at_broker(source), channel + self._network.suffix)
 
     def watch(self, actor: str) -> None:
         self._inner.watch(self._network.session(actor))
@@ -153,19 +161,20 @@ class _RunTransport(Transport):
         elif is_command and envelope.id not in self._network.commands:  # the new Conductor repeats it
             self._refuse(envelope, "the Conductor that called this task has ended")
         else:
-            self._receiver.deliver(self._inward(envelope), body)
+            self._receiver.deliver(self._with_names_of_run(envelope), body)
 
     def returned(self, envelope: Envelope, absence: Absence) -> None:
-        self._receiver.returned(self._inward(envelope), absence)
+        self._receiver.returned(self._with_names_of_run(envelope), absence)
 
     def kept(self, envelope: Envelope) -> None:
-        self._receiver.kept(self._inward(envelope))
+        self._receiver.kept(self._with_names_of_run(envelope))
 
     def presence(self, actor: str, state: Presence) -> None:
         if actor in self._network.actors:
             self._receiver.presence(self._network.actors[actor], state)
 
     def _refuse(self, request: Envelope, reason: str) -> None:
+        """Answer a request with a failure, without delivering it. Other messages are dropped."""
         if request.id and request.kind in _REQUESTS:
             reply = Envelope(
                 Kind.RESULT,
@@ -178,10 +187,11 @@ class _RunTransport(Transport):
             body = Codec().encode(Failure(FailureKind.ABORTED, reason, "", "").parts())
             shared_pool().submit(lambda: self._inner.send([reply], body))
 
-    def _outer(self, address: Address) -> Address:
+    def _address_at_broker(self, address: Address) -> Address:
         return self._network.session(address[0]), address[1]
 
-    def _inward(self, envelope: Envelope) -> Envelope:
+    def _with_names_of_run(self, envelope: Envelope) -> Envelope:
+        """Translate the broker's names in a received envelope to those of the run's configuration."""
         names = self._network.actors
         source, target = (
             (names.get(actor, actor), role) for actor, role in (envelope.source, envelope.target)

@@ -57,7 +57,8 @@ from roleml.shared.units import ago
 logger = logging.getLogger("roleml.hub")
 
 #: The time for handlers when a device's run ends, and for devices to start if the server does not wait.
-STOP_S, START_S = 1.0, 10.0
+STOP_S = 1.0
+START_S = 10.0
 
 
 class _Builder(ActorBuilder):
@@ -86,8 +87,12 @@ class _Builder(ActorBuilder):
 
 
 class _Process:
+    """The actors of one run on this machine, from the submission in the folder of its part."""
+
     def __init__(self, folder: Path, job: Job, reporter: Reporter) -> None:
-        self._folder, self._job, self._reporter = folder, job, reporter
+        self._folder = folder
+        self._job = job
+        self._reporter = reporter
         self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
         self._study = self._submission.study.with_labels(job.assignment.labelled)
         self._hosts = job.assignment.hosts
@@ -97,9 +102,13 @@ class _Process:
         self._local: dict[str, dict[str, Any]] = {}
         self._awaited: set[str] = set()
         self.censor = Censor()
-        self._workdir, self._only_sums = Path(job.results), False
+        self._workdir = Path(job.results)
+        self._only_sums = False
         self._network = Network(
-            os.environ.pop(BROKER), job.assignment, [*self._configs, RECORDER], cache(self._declared)
+            os.environ.pop(BROKER),
+            job.assignment,
+            [*self._configs, RECORDER],
+            cache(self._record_declaration),
         )
 
     def keep_rules(self) -> None:
@@ -129,11 +138,13 @@ class _Process:
 
     def _end_after(self, seconds: float) -> None:
         """End the run so long after its first process here has begun."""
-        if not (began := self._folder / "began").exists():
+        began = self._folder / "began"
+        if not began.exists():
             began.touch()
         error = f"its rule 'max_seconds' has ended the run after {ago(seconds)}"
         end = partial(self._reporter.leave, FAILED, state="failed", error=error)
-        if (left_s := began.stat().st_mtime + seconds - time.time()) <= 0:
+        left_s = began.stat().st_mtime + seconds - time.time()
+        if left_s <= 0:
             end()
         threading.Timer(min(left_s, threading.TIMEOUT_MAX), end).start()
 
@@ -156,8 +167,8 @@ class _Process:
             self._job = replace(self._job, settings=replace(settings, script=script))
 
     def take_part(self) -> None:
-        """Serve until a signal."""
-        self._build()
+        """Start the actor of a device, and answer the server's calls until a signal ends the process."""
+        self._build_actors()
         ((name, actor),) = self._actors.items()
         checksum = PartChecksum(self._folder, self._local, self._job.secret)
         add_journal(actor, checksum)
@@ -169,7 +180,7 @@ class _Process:
         )
         first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
-            self._wait_for([each for each in self._before(name) if each in first])
+            self._wait_for([each for each in self._actors_started_before(name) if each in first])
             actor.start()
             self._reporter.update(state="running")
             actor.wait()
@@ -177,61 +188,68 @@ class _Process:
             actor.stop(STOP_S)
 
     def lead(self) -> None:
-        """Execute the commands, and write the folder of the run."""
+        """Start the hub's actors, execute the run's commands, and write its results."""
         from roleml.hub.execution.server import Server
 
         is_stopped = (self._folder / STOPPED).exists()  # then no check-in has judged the run lately
-        if is_stopped and (
-            reason := refusal_reason(self._job.settings, self._job.assignment, self._submission)
-        ):
-            raise ValueError(reason)
+        if is_stopped:
+            reason = refusal_reason(self._job.settings, self._job.assignment, self._submission)
+            if reason:
+                raise ValueError(reason)
         with Server(self._study, self._job, self._folder / "code") as server:
-            self._configs |= server.saving_model({name: self._configs[name] for name in self._own()})
-            self._build()
+            self._configs |= server.saving_model(
+                {name: self._configs[name] for name in self._local_actor_names()}
+            )
+            self._build_actors()
             server.begin(self._actors, self._local)
             if is_stopped:
                 raise Interruption(END)
             with wrapped_transports(self._network.connect):
                 recording = server.record(self._reporter.on_progress)
             for name, actor in self._actors.items():
-                self._wait_for(self._before(name))
+                self._wait_for(self._actors_started_before(name))
                 actor.start()
             self._wait_for(self._configs)
             self._reporter.update(state="running")
             server.conduct(recording, self._configs)
 
-    def _build(self) -> None:
-        settings, results = self._job.settings, self._job.results
+    def _build_actors(self) -> None:
+        """Build this machine's actors with its own paths, in the run's network, without starting them."""
+        settings = self._job.settings
+        results = self._job.results
         own = {
             "workdir": self._workdir,
             "src": self._folder / "code",
             "checkpoint": self._folder,
             "log_console_level": "WARNING",
         }
-        for name in self._own():
+        for name in self._local_actor_names():
             config = self._configs[name]
             if settings.script and runs_script(config):  # it may have relative paths
                 own["workdir"] = Path(settings.script).parent
             self._local[name] = with_local_paths(config, settings, self._study, results)
             builder = _Builder()
-            builder.only_sums, builder.settings = self._only_sums, settings
+            builder.only_sums = self._only_sums
+            builder.settings = settings
             builder.load_config({**self._local[name], **own})
             with wrapped_transports(self._network.connect):
                 self._actors[name] = builder.build()
             self._reporter.actors.append(self._actors[name])
 
-    def _own(self) -> list[str]:
+    def _local_actor_names(self) -> list[str]:
         """Return the names of this machine's actors."""
         return [name for name in self._configs if self._hosts.get(name, HUB) == self._job.settings.name]
 
-    def _before(self, name: str) -> list[str]:
+    def _actors_started_before(self, name: str) -> list[str]:
         names = list(self._configs)
         return names[: names.index(name)]
 
     def _wait_for(self, names: Collection[str]) -> None:
         """Wait until the roles of these actors have started."""
-        asker, missing = next(iter(self._actors.values())), set(names) - self._actors.keys() - self._awaited
-        end_s, pause_s = math.inf if self._job.assignment.waits else time.monotonic() + START_S, 0.1
+        asker = next(iter(self._actors.values()))
+        missing = set(names) - self._actors.keys() - self._awaited
+        end_s = math.inf if self._job.assignment.waits else time.monotonic() + START_S
+        pause_s = 0.1
         self._awaited |= missing
         while missing and time.monotonic() < end_s:
             missing = {
@@ -239,14 +257,17 @@ class _Process:
                 for name, report in asker.reports_of(missing).items()
                 if not self._has_started(name, report)
             }
-            time.sleep(pause_s if missing else 0)
+            if missing:
+                time.sleep(pause_s)
             pause_s = min(1.2 * pause_s, 5.0)
 
-    def _declared(self, actor: str, role: str, event: str) -> None:
+    def _record_declaration(self, actor: str, role: str, event: str) -> None:
+        """Write down a queue or exchange of the run, so that the supervisor can delete it afterwards."""
         with (self._folder / DECLARED).open("a", encoding="utf-8") as file:
             file.write(f"{actor} {role} {event}\n")
 
     def _has_started(self, name: str, report: Any) -> bool:
+        """Return True if the status report of the actor `name` shows that all its roles have started."""
         roles = report["roles"] if isinstance(report, dict) else {}
         return all(
             role in roles and roles[role]["status"] in ("READY", "PAUSED")
@@ -255,6 +276,7 @@ class _Process:
 
 
 def main(folder: Path) -> NoReturn:
+    """Run the job in the folder of a part, report its outcome to the supervisor, and end the process."""
     job = Job.read(folder)
     reporter = Reporter(os.dup(1), job.settings.memory_mb)
     os.dup2(2, 1)  # roles may print
@@ -269,7 +291,10 @@ def main(folder: Path) -> NoReturn:
                 process.keep_rules()
                 censor = process.censor
             process.load_code()
-            (process.lead if leads else process.take_part)()
+            if leads:
+                process.lead()
+            else:
+                process.take_part()
         except Interruption as interruption:
             reporter.leave(interruption.exit_code)
         except MsgConnectionError as error:

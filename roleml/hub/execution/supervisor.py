@@ -36,7 +36,9 @@ from roleml.shared.usage import CommandError
 logger = logging.getLogger("roleml.hub")
 
 #: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
-JOB, SUBMISSION, DECLARED = "job.json", "submission", "declared.txt"
+JOB = "job.json"
+SUBMISSION = "submission"
+DECLARED = "declared.txt"
 #: A server that finds this file only saves the best model so far.
 STOPPED = "stopped"
 #: The variable with the broker's URL, which may have a password.
@@ -44,13 +46,17 @@ BROKER = "ROLEML_RUN_BROKER"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
 END = signal.SIGUSR1
 #: The time for a process to end before it is killed. A server saves its model first.
-STOP_S, SERVER_STOP_S = 2.0, 20.0
+STOP_S = 2.0
+SERVER_STOP_S = 20.0
 #: A part fails if this many processes in a row die within the first time. The second time is between them.
-MOST_CRASHES, STABLE_S, RESTART_S = 5, 600.0, 1.0
+MOST_CRASHES = 5
+STABLE_S = 600.0
+RESTART_S = 1.0
 #: A process reports each second. Beyond this time, its silence counts as idle.
 SILENT_S = 5.0
 #: While a process runs, the record gets its bytes after this time, if they have grown by this share.
-COUNT_S, COUNT_SHARE = 10.0, 0.1
+COUNT_S = 10.0
+COUNT_SHARE = 0.1
 
 
 @dataclass(frozen=True)
@@ -71,8 +77,24 @@ class Job:
         return from_mapping(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
 
 
+def process_environment(settings: DeviceSettings, machine_folder: Path, broker: str) -> dict[str, str]:
+    """Return the environment variables for the process of a run, which connects to the URL `broker`."""
+    environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
+    environment.pop("ROLEML_BROKER", None)
+    if settings.sites:
+        environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)
+    if environment.get("ROLEML_KEYS"):
+        environment["ROLEML_KEYS"] = os.path.abspath(environment["ROLEML_KEYS"])
+    if settings.threads:
+        for library in ("OMP", "OPENBLAS", "MKL"):
+            environment[f"{library}_NUM_THREADS"] = str(settings.threads)
+    return environment
+
+
 @dataclass
 class _Part:
+    """This machine's share of one run: its current process, and the last report of that process."""
+
     assignment: Assignment
     child: Child | None = None
     activity: Activity = field(default_factory=Activity)
@@ -88,12 +110,14 @@ class _Part:
     counted: int = 0
     counted_s: float = 0.0
 
-    def hear(self, data: bytes) -> None:
+    def read_reports(self, data: bytes) -> None:
+        """Take bytes from the process's pipe, and keep the last complete `Activity` in them."""
         *lines, self.unread = (self.unread + data).split(b"\n")
         if lines:
-            self.activity, self.heard_s = from_mapping(Activity, json.loads(lines[-1])), time.monotonic()
+            self.activity = from_mapping(Activity, json.loads(lines[-1]))
+            self.heard_s = time.monotonic()
 
-    def show(self, data: bytes) -> None:
+    def log_output(self, data: bytes) -> None:
         for line in data.decode(errors="replace").splitlines():
             logger.info("run %d | %s", self.assignment.number, printable(line))
 
@@ -118,8 +142,12 @@ class Supervisor:
         record: SiteRecord | None = None,
     ) -> None:
         """``fault`` returns a text while the settings are not to be relied on. The machine then pauses."""
-        self._fault, self._record = fault, record
-        self._name, self._broker, self._folder, self._settings = name, broker, folder, settings
+        self._fault = fault
+        self._record = record
+        self._name = name
+        self._broker = broker
+        self._folder = folder
+        self._settings = settings
         self._children = Children()
         self._parts: dict[str, _Part] = {}
         #: None until the hub has answered
@@ -143,10 +171,12 @@ class Supervisor:
         self._wanted = {assignment.token: (assignment, packed) for assignment, packed in runs}
 
     def activities(self) -> dict[str, Activity]:
+        """Return the last reported state of each run's process, by the run's token."""
         found = {}
         for token, part in list(self._parts.items()):
-            activity, silent_s = part.activity, time.monotonic() - part.heard_s
-            if part.child is not None and activity.state == "failed":  # `_ended` decides
+            activity = part.activity
+            silent_s = time.monotonic() - part.heard_s
+            if part.child is not None and activity.state == "failed":  # `_handle_exit` decides
                 activity = replace(activity, state="running", error="")
             elif activity.state == "running" and silent_s > SILENT_S:
                 activity = replace(activity, idle_s=activity.idle_s + silent_s)
@@ -155,7 +185,8 @@ class Supervisor:
 
     def paused(self) -> str:
         """Return the reason why this machine does not work now, or an empty text."""
-        if fault := self._fault():
+        fault = self._fault()
+        if fault:
             return fault
         settings = self._settings()
         if not settings.is_free(datetime.datetime.now()):
@@ -164,24 +195,28 @@ class Supervisor:
             is_full = shutil.disk_usage(self._folder).free < settings.min_free_mb * 1e6
         except OSError as error:
             return explain(error)
-        return f"its disk has less than {settings.min_free_mb} MB free" if is_full else ""
+        if is_full:
+            return f"its disk has less than {settings.min_free_mb} MB free"
+        return ""
 
     def tend(self) -> None:
-        """Stop, start and remove what differs from the wanted parts."""
-        wanted, paused, now = self._wanted, self.paused(), time.monotonic()
+        """Start processes for the runs of `want`, restart crashed ones, and stop and clean up all others."""
+        wanted = self._wanted
+        paused = self.paused()
+        now = time.monotonic()
         if wanted is None:
             return
         wanted = {token: each for token, each in wanted.items() if not self._is_stopped(each[0])}
         for token, part in list(self._parts.items()):
             has_grown = part.activity.nbytes > (1 + COUNT_SHARE) * part.counted
             if part.child is not None and has_grown and now > part.counted_s + COUNT_S:
-                self._count(part, part.activity.nbytes)
+                self._record_bytes(part, part.activity.nbytes)
             if part.child is None:
                 if token not in wanted:
                     del self._parts[token]
                     logger.info("run %d has ended here", part.assignment.number)
             elif part.child.exit_code is not None:
-                self._ended(part, part.child.exit_code, now)
+                self._handle_exit(part, part.child.exit_code, now)
             elif part.kill_at_s is not None:
                 if now > part.kill_at_s:
                     part.kill()
@@ -194,9 +229,9 @@ class Supervisor:
                     part = self._parts.setdefault(token, _Part(assignment))
                     if part.child is None and part.activity.state == "starting" and now >= part.start_at_s:
                         part.assignment = assignment
-                        self._start(part, packed)
+                        self._start_process(part, packed)
         if now >= self._tidy_at_s:
-            self._tidy({*wanted, *self._parts})
+            self._remove_ended_parts({*wanted, *self._parts})
 
     def close(self) -> None:
         """End all processes. Their runs continue after the next start."""
@@ -204,7 +239,7 @@ class Supervisor:
         for part in self._parts.values():
             part.kill()
             if part.child is not None:
-                self._count(part, part.activity.nbytes)
+                self._record_bytes(part, part.activity.nbytes)
 
     def _is_outdated(self, part: _Part, run: Assignment) -> bool:
         """Tell whether a process has begun with another assignment, or with other rules."""
@@ -219,7 +254,7 @@ class Supervisor:
         except CommandError:  # a line of a later format may be the owner's order to stop
             return True
 
-    def _count(self, part: _Part, nbytes: int, error: str = "") -> None:
+    def _record_bytes(self, part: _Part, nbytes: int, error: str = "") -> None:
         """Record the bytes that the part's process has sent in all, and its error if it has failed."""
         try:
             if self._record is not None:
@@ -230,19 +265,17 @@ class Supervisor:
             part.counted = nbytes
         part.counted_s = time.monotonic()
 
-    def _start(self, part: _Part, packed: bytes) -> None:
-        run, settings = part.assignment, replace(self._settings(), broker=None, password=None)
-        folder, results = self._folder / "parts" / run.token, self._folder / "runs" / str(run.number)
-        environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: self._broker}
-        environment.pop("ROLEML_BROKER", None)
-        if keys := str(self._folder / OWN_KEYS) if settings.sites else environment.get("ROLEML_KEYS"):
-            environment["ROLEML_KEYS"] = os.path.abspath(keys)
-        if settings.threads:
-            environment |= {
-                f"{each}_NUM_THREADS": str(settings.threads) for each in ("OMP", "OPENBLAS", "MKL")
-            }
+    def _start_process(self, part: _Part, packed: bytes) -> None:
+        """Write the job and the `packed` submission into the part's folder, and start its process."""
+        run = part.assignment
+        settings = replace(self._settings(), broker=None, password=None)
+        folder = self._folder / "parts" / run.token
+        results = self._folder / "runs" / str(run.number)
+        environment = process_environment(settings, self._folder, self._broker)
         part.rules = settings.rules_in_force
-        part.began_s, part.unread, part.counted = time.monotonic(), b"", 0
+        part.began_s = time.monotonic()
+        part.unread = b""
+        part.counted = 0
         try:
             folder.mkdir(parents=True, exist_ok=True)
             results.mkdir(parents=True, exist_ok=True)
@@ -252,32 +285,44 @@ class Supervisor:
             part.child = self._children.run(
                 f"run {run.number}",
                 [sys.executable, "-m", "roleml.hub.execution.process", str(folder)],
-                output=(part.hear, part.show),
+                output=(part.read_reports, part.log_output),
                 environment=environment,
                 folder=str(folder),
             )
         except OSError as error:
             part.activity = Activity("failed", explain(error))
-            self._count(part, 0, part.activity.error)
+            self._record_bytes(part, 0, part.activity.error)
         else:
             logger.info("run %d of %s has the process %d", run.number, run.owner, part.child.pid)
 
-    def _ended(self, part: _Part, code: int, now: float) -> None:
-        """Decide whether a process gets a successor. A full disk or a lost broker is not the run's fault."""
+    def _handle_exit(self, part: _Part, code: int, now: float) -> None:
+        """Record the end of a process, and decide whether to restart it or to fail the run here.
+
+        A full disk or a lost broker does not count as a crash.
+        """
         part.kill()
         nbytes = part.activity.nbytes
-        excused, state = part.kill_at_s is not None or code == NO_BROKER or self.paused(), part.activity.state
+        excused = part.kill_at_s is not None or code == NO_BROKER or self.paused()
+        state = part.activity.state
         if state != "finished" and (excused or state != "failed"):
-            part.crashes = (part.crashes if now - part.began_s < STABLE_S else 0) + (not excused)
+            if now - part.began_s >= STABLE_S:
+                part.crashes = 0
+            if not excused:
+                part.crashes += 1
             part.activity = Activity(position=part.activity.position, metrics=part.activity.metrics)
             if part.crashes >= MOST_CRASHES:
                 how = signal_name(code) if code < 0 else f"exit code {code}"
                 part.activity = Activity("failed", f"its process died {MOST_CRASHES} times ({how})")
-        self._count(part, nbytes, part.activity.error)
-        part.child, part.kill_at_s, part.start_at_s = None, None, now + RESTART_S
+        self._record_bytes(part, nbytes, part.activity.error)
+        part.child = None
+        part.kill_at_s = None
+        part.start_at_s = now + RESTART_S
 
-    def _wind_up(self, folder: Path) -> bool:
-        """Start a last server for a run that has ended without one, as while the hub was offline."""
+    def _start_last_server(self, folder: Path) -> bool:
+        """Start a server that only saves the best model, for a run that was stopped while it had no server.
+
+        Return False if the run in this folder needs none.
+        """
         if (folder / STOPPED).exists():
             return False
         try:
@@ -285,25 +330,29 @@ class Supervisor:
             has_ended = Run.read(Path(job.results)).ended is not None
         except (FileNotFoundError, TypeError, ValueError, CommandError):  # it has never begun
             return False
-        run, wanted = job.assignment, (self._wanted or {}).values()
+        run = job.assignment
+        wanted = (self._wanted or {}).values()
         if has_ended or any(each.number == run.number for each, _ in wanted):
             return False
         (folder / STOPPED).touch()
         part = self._parts[run.token] = _Part(run, kill_at_s=time.monotonic() + 3 * SERVER_STOP_S)
-        self._start(part, (folder / SUBMISSION).read_bytes())
+        self._start_process(part, (folder / SUBMISSION).read_bytes())
         return True
 
-    def _tidy(self, kept: set[str]) -> None:
+    def _remove_ended_parts(self, kept: set[str]) -> None:
         """Delete the queues, checkpoints and code of ended runs, also those from an earlier process."""
         try:
             for folder in [each for each in self._folder.glob("parts/*") if each.name not in kept]:
-                if self._name == HUB and self._wind_up(folder):
+                if self._name == HUB and self._start_last_server(folder):
                     continue
-                file, roles, events = folder / DECLARED, dict[str, set[str]](), set()
+                file = folder / DECLARED
+                roles = dict[str, set[str]]()
+                events = set()
                 for line in file.read_text(encoding="utf-8").split("\n")[:-1] if file.exists() else ():
                     actor, role, event = line.split(" ", 2)
                     roles.setdefault(actor, set()).add(role)
-                    events |= {((actor, role), event)} if event else set()
+                    if event:
+                        events.add(((actor, role), event))
                 delete_actors(BrokerURL.parse(self._broker, self._name), roles, events)
                 shutil.rmtree(folder)
         except (OSError, ValueError, MsgConnectionError) as error:

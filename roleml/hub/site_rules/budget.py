@@ -60,7 +60,7 @@ class Ledger:
             charge.epsilon
             for digest, charge in self.charges().items()
             if digest != without
-            and (name in charge.data or any(_overlap(path, each) for each in charge.data.values()))
+            and (name in charge.data or any(_paths_overlap(path, each) for each in charge.data.values()))
         )
 
     def store(self, digest: str, charge: Charge) -> None:
@@ -77,8 +77,10 @@ class Ledger:
             yield
 
 
-def _overlap(first: str, second: str) -> bool:
-    one, other = Path(os.path.realpath(first)), Path(os.path.realpath(second))
+def _paths_overlap(first: str, second: str) -> bool:
+    """Return True if two paths are the same, or one is inside the other, after resolving links."""
+    one = Path(os.path.realpath(first))
+    other = Path(os.path.realpath(second))
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
@@ -99,15 +101,22 @@ class Payer:
     total: float
 
     def __call__(self, multiplier: float, probability: float | None, steps: int) -> bool:
+        """Charge `steps` uses of Gaussian noise, with this noise multiplier and sampling probability.
+
+        Return False, and charge nothing, if the run would exceed its announced epsilon. Raise ValueError if
+        it would exceed the site's budget.
+        """
         from roleml.library.updates.accountant import Accountant
 
         with self.ledger.locked():
             account = Accountant(self.delta)
-            if before := self.ledger.charges().get(self.digest):
+            before = self.ledger.charges().get(self.digest)
+            if before:
                 account.load_state_dict(before.account)
             for _ in range(steps):
                 account.add(multiplier, ["row"], probability)
-            if (epsilon := account.epsilon) > self.limit * ROUNDING:
+            epsilon = account.epsilon
+            if epsilon > self.limit * ROUNDING:
                 return False
             others = (self.ledger.spent(name, path, self.digest) for name, path in self.data.items())
             if max(others, default=0) + epsilon > self.total * ROUNDING:

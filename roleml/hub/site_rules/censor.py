@@ -49,17 +49,17 @@ def without_paths(text: str) -> str:
     return _PATH.sub(rf"{HIDDEN}/\1", text)
 
 
-def public_check_in(told: CheckIn, folder: Path) -> CheckIn:
+def public_check_in(check_in: CheckIn, folder: Path) -> CheckIn:
     """Return the state of a device without local paths. The device's own process reads no cells."""
 
     def public(text: str) -> str:
         return without_paths(text.replace(str(folder), HIDDEN))  # its name may have spaces
 
     return replace(
-        told,
-        paused=public(told.paused),
-        verdicts={token: public(text) for token, text in told.verdicts.items()},
-        parts={token: replace(each, error=public(each.error)) for token, each in told.parts.items()},
+        check_in,
+        paused=public(check_in.paused),
+        verdicts={token: public(text) for token, text in check_in.verdicts.items()},
+        parts={token: replace(each, error=public(each.error)) for token, each in check_in.parts.items()},
     )
 
 
@@ -75,7 +75,11 @@ class _Phrases:
         self.words: set[str] = set()
 
     def at(self, text: str, at: int) -> tuple[str, set[bool]]:
-        """Return the longest phrase at a position, or an empty one. A single word needs spaces around it."""
+        """Return the longest known phrase at the index `at` of a text, or an empty string.
+
+        The second result says, for the modules that contain the phrase, whether they read cells. A single
+        word only matches with spaces around it.
+        """
         before = text[at - 1 : at] or " "
 
         def fits(phrase: str) -> bool:
@@ -99,16 +103,19 @@ class _Phrases:
             is_own = name.startswith("roleml.") or name == "__main__"
             spec = getattr(sys.modules.get(name), "__spec__", None) if is_own else None
             if spec is not None and hasattr(spec.loader, "get_code"):  # also in a zip, or without sources
-                for constant in _texts_in(spec.loader.get_code(spec.name)):
+                for constant in _string_constants(spec.loader.get_code(spec.name)):
                     for text in _PLACEHOLDER.split(constant):
                         self._learn(text, reads=spec.name.startswith(_READING))
 
     def _learn(self, text: str, *, reads: bool) -> None:
+        """Index a string from RoleML's source. `reads` says that its module reads cells of the data."""
         if not re.search("[A-Za-z]", text):
             return
         if " " not in text:
             self.words.add(text)
-        elif len(phrase := text.strip().lstrip(":;, ")) >= _KEY:
+            return
+        phrase = text.strip().lstrip(":;, ")
+        if len(phrase) >= _KEY:
             self._phrases.setdefault(phrase[:_KEY], {}).setdefault(phrase, set()).add(reads)
 
 
@@ -136,7 +143,8 @@ class Censor:
     ) -> None:
         #: the names that are public; the process adds the channels of its roles
         self.names = {*names, *_KINDS, *(each.name for each in fields(DataOptions))}
-        self._submitted, self._lenient = set(submitted), lenient
+        self._submitted = set(submitted)
+        self._lenient = lenient
         self._data = {key: name for path, name in (data or {}).items() for key in (path, Path(path).name)}
         self._codec = Codec(usual=Message)
 
@@ -145,54 +153,59 @@ class Censor:
         is_native = envelope.source[1] == NATIVE_ROLE_NAME
         if envelope.answer is Answer.FAILURE:
             failure = Failure.of_parts(self._codec.decode(body))
-            traceback = without_paths(failure.traceback) if self._passes(failure.traceback) else ""
+            traceback = without_paths(failure.traceback) if self._is_exempt(failure.traceback) else ""
             value: Any = replace(failure, text=self.error(failure.text), traceback=traceback).parts()
         elif is_native and envelope.kind is Kind.EVENT and envelope.channel == "log":
             value = self._codec.decode(body)
             for record in value.args["records"]:
-                record["text"] = self._logged(record["text"])
+                record["text"] = self._censor_log_line(record["text"])
         elif is_native and envelope.kind is Kind.RESULT and envelope.channel == "get-warnings":
-            value = list(map(self._logged, self._codec.decode(body)))
+            value = list(map(self._censor_log_line, self._codec.decode(body)))
         elif envelope.kind is Kind.RESULT and envelope.source[1] == "":  # the answer of a control
-            value = self._report(self._codec.decode(body))
+            value = self._censor_report(self._codec.decode(body))
         else:
             return body
         return self._codec.encode(value)
 
     def error(self, text: str) -> str:
         """Return the public form of an error. If that lacks something, print all for the owner's log."""
-        if (public := self.text(text)) == text:
+        public = self.text(text)
+        if public == text:
             return text
         sys.stderr.write(f"not sent in full: {text}\n")  # a logger would send it
-        return f"{public} (the device's own log has the rest)" if HIDDEN in public else public
+        if HIDDEN in public:
+            return f"{public} (the device's own log has the rest)"
+        return public
 
     def text(self, text: str) -> str:
         """Return a text without cells and local paths."""
         for path in sorted((key for key in self._data if "/" in key), key=len, reverse=True):
             text = re.sub(rf"{re.escape(path)}(?![\w.])", Path(path).name.replace("\\", r"\\"), text)
-        if self._passes(text):
+        if self._is_exempt(text):
             return without_paths(text)
         with _phrases.lock:
             _phrases.update()
-            return _RUN_OF_HIDDEN.sub(HIDDEN, "".join(self._pieces(text[:MOST_CHARACTERS])))
+            return _RUN_OF_HIDDEN.sub(HIDDEN, "".join(self._public_pieces(text[:MOST_CHARACTERS])))
 
-    def _logged(self, text: str) -> str:
+    def _censor_log_line(self, text: str) -> str:
         """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
         message, has_traceback, _ = text.partition("\nTraceback (most recent call last):")
-        if not has_traceback or self._passes(text):
+        if not has_traceback or self._is_exempt(text):
             return self.text(text)
         return f"{self.text(message)} (the device's own log has the rest)"
 
-    def _report(self, report: Any) -> Any:
+    def _censor_report(self, report: Any) -> Any:
+        """Censor the error messages in an actor's status report, in place, and return the report."""
         if isinstance(report, dict) and "last_failure" in report:
-            if failure := report["last_failure"]:
+            failure = report["last_failure"]
+            if failure:
                 failure["text"] = self.text(failure["text"])
             for run in (role["run"] for role in report["roles"].values() if "run" in role):
                 run["error"] = run["error"] and self.text(run["error"])
         return report
 
-    def _passes(self, text: str) -> bool:
-        """Tell whether a text is from signed code, and not from the library's readers of data."""
+    def _is_exempt(self, text: str) -> bool:
+        """Return True if a text needs no censoring: the censor is lenient, and no reader of data wrote it."""
         if not self._lenient:
             return False
         with _phrases.lock:
@@ -200,12 +213,14 @@ class Censor:
             found = (_phrases.at(text, each.start()) for each in re.finditer(r"(?<!\w)\S", text))
             return not any(readers == {True} and phrase.count(" ") > 1 for phrase, readers in found)
 
-    def _pieces(self, text: str) -> Iterator[str]:
+    def _public_pieces(self, text: str) -> Iterator[str]:
         """Yield the public form of a text, piece by piece.
 
         Numbers only pass after a phrase of a module that reads no cells, and until the first doubt.
         """
-        at, is_blind, in_doubt = 0, False, False
+        at = 0
+        cannot_see_cells = False
+        in_doubt = False
         while at < len(text):
             phrase, readers = _phrases.at(text, at)
             quoted = None if text[at - 1 : at].isalnum() else _QUOTED.match(text, at)
@@ -213,7 +228,7 @@ class Censor:
             if phrase and (" " in phrase or found is None or len(phrase) >= len(found[0])):
                 if " " in phrase or not at:
                     in_doubt |= readers == {True}
-                    is_blind |= readers == {False}
+                    cannot_see_cells |= readers == {False}
                 yield phrase
                 at += len(phrase)
                 continue
@@ -223,41 +238,54 @@ class Censor:
                 continue
             word = found[0][1:-1] if quoted else found[0]
             if _is_exception(word):
-                is_blind, public = False, word
+                cannot_see_cells = False
+                public = word
             else:
                 predicate, its_readers = _phrases.at(text, found.end() + 1)
                 is_subject = not in_doubt and its_readers == {False} and predicate.count(" ") > 2
                 is_name = is_subject or text[:at].endswith(("column ", "columns "))
-                public = self._public(word, is_blind=is_blind and not in_doubt, is_name=is_name)
+                public = self._public_word(
+                    word, cannot_see_cells=cannot_see_cells and not in_doubt, is_name=is_name
+                )
             in_doubt |= public == HIDDEN
             yield f"'{public}'" if quoted else public
             at = found.end()
 
-    def _public(self, word: str, *, is_blind: bool, is_name: bool) -> str:
+    def _public_word(self, word: str, *, cannot_see_cells: bool, is_name: bool) -> str:
+        """Return a word if it may leave the site, the run's name for a local path, or else `HIDDEN`.
+
+        `cannot_see_cells` says that the message is from code that reads no data. `is_name` says that the word
+        stands where a column or an option is named.
+        """
         if word in self._data:
             return self._data[word]
         if word in headings or all(each in self.names for each in re.split(r"[./]", word)):
             return word
-        if (is_blind or is_name) and word in self._submitted:
+        if (cannot_see_cells or is_name) and word in self._submitted:
             return word
         is_plain = _NUMBER.fullmatch(word) or word in _phrases.words
-        return word if is_blind and is_plain else HIDDEN
+        return word if cannot_see_cells and is_plain else HIDDEN
 
 
-def _texts_in(value: Any) -> Iterator[str]:
+def _string_constants(value: Any) -> Iterator[str]:
     """Yield the constant texts in compiled code, without the long docstrings."""
     if isinstance(value, str) and "\n    " not in value:
         yield value
-    elif isinstance(value, CodeType | tuple | frozenset):
-        for each in value.co_consts if isinstance(value, CodeType) else value:
-            yield from _texts_in(each)
+    elif isinstance(value, CodeType):
+        yield from _string_constants(value.co_consts)
+    elif isinstance(value, tuple | frozenset):
+        for each in value:
+            yield from _string_constants(each)
 
 
 def _is_exception(word: str) -> bool:
     """Tell whether a word is the name of a class of exceptions or warnings."""
-    classes: list[type] = [BaseException] if word.endswith(("Error", "Exception", "Warning")) else []
+    if not word.endswith(("Error", "Exception", "Warning")):
+        return False
+    classes: list[type] = [BaseException]
     while classes:
-        if (cls := classes.pop()).__name__ == word:
+        cls = classes.pop()
+        if cls.__name__ == word:
             return True
         classes += type.__subclasses__(cls)
     return False

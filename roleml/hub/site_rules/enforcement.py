@@ -20,20 +20,22 @@ from roleml.hub.site_rules.proposal import (
     options_of,
     readings_in,
 )
-from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum
+from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import Floors
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import ago
 
 #: Noise with at most this epsilon and delta protects rows better than `min_count` does.
-STRONG_EPSILON, STRONG_DELTA = 10.0, 1e-3
+STRONG_EPSILON = 10.0
+STRONG_DELTA = 1e-3
 #: the servers that hide small groups, and their option that has `min_count`
 _HIDING = {
     "statistics-server": ("statistics", "min_count: {}"),
     "tree-server": ("trees", "model_args: {{min_count: {}}}"),
 }
-_DEFAULT_MIN_COUNT, _DEFAULT_BATCH = 5, 32
+_DEFAULT_MIN_COUNT = 5
+_DEFAULT_BATCH = 32
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
@@ -45,14 +47,14 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
     `digest` names the run in the ledger.
     """
     checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
-        "columns": _columns,
-        "epsilon": partial(_epsilon, digest=digest),
-        "requires": _requires,
-        "min_count": _min_count,
-        "max_seconds": _max_seconds,
+        "columns": _column_objections,
+        "epsilon": partial(_budget_objections, digest=digest),
+        "requires": _required_step_objections,
+        "min_count": _min_count_objections,
+        "max_seconds": _time_limit_objections,
     }
     for rule in (rule for rule in checks if rule in settings.rules_in_force):
-        of_data = _readers(settings, run) if rule in ("min_count", "columns", "epsilon") else ()
+        of_data = _reader_objections(settings, run) if rule in ("min_count", "columns", "epsilon") else ()
         for objections in (checks[rule](settings, run), of_data):
             for text in objections:
                 raise ValueError(f"its rule {rule!r} {text}")
@@ -62,22 +64,25 @@ def require_secure_sum(run: Proposal) -> None:
     """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
     clients = (*_TRAINERS, "statistics-client", "tree-client")
     if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
-        raise ValueError(f"it has signing keys, so it answers only in secure sums; {_add_sum(run)}")
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {_secure_sum_advice(run)}")
 
 
-def _add_sum(run: Proposal) -> str:
+def _secure_sum_advice(run: Proposal) -> str:
     has_steps = any(options_of(role).get("updates") for role in (*run.own, *run.at_hub))
-    return "add secure-sum at the end of 'updates'" if has_steps else "add 'updates: secure-sum'"
+    if has_steps:
+        return "add secure-sum at the end of 'updates'"
+    return "add 'updates: secure-sum'"
 
 
-def _own_noise(settings: DeviceSettings) -> str:
+def _own_noise_example(settings: DeviceSettings) -> str:
     """Return an option with noise of the device, and with the secure sum if the device needs one."""
     needs_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
     steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
     return f"updates: [{steps}{', secure-sum' if needs_sum else ''}]"
 
 
-def _columns(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection for each column that the run names although the rule `columns` removes it."""
     from roleml.library.data.strings import key_of  # needs NumPy, as data do
 
     for reading in readings_in(run.own):
@@ -103,11 +108,13 @@ def _column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
     ]
 
 
-def _epsilon(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[str]:
-    budget, noise = settings.epsilon, run.noise
+def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[str]:
+    """Yield the reasons why the run's noise does not satisfy the rule `epsilon`, or exceeds the budget."""
+    budget = settings.epsilon
+    noise = run.noise
     assert budget is not None
     if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
-        yield f"needs noise that this device adds for the whole site; write {_own_noise(settings)}"
+        yield f"needs noise that this device adds for the whole site; write {_own_noise_example(settings)}"
     if noise is None or not _adds_noise(run):
         yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
         return
@@ -145,12 +152,15 @@ def _adds_noise(run: Proposal) -> bool:
     return run.noise.step is not None or all(is_class(role, "record-trainer") for role in run.with_data)
 
 
-def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield the reasons why the run lacks the secure aggregation or noise of the rule `requires`."""
     assert settings.requires is not None
-    if (sums := settings.requires.secure_sum) is not None:
-        threshold, asked = _threshold(sums), (run.secure_sum or {}).get("threshold")
+    sums = settings.requires.secure_sum
+    if sums is not None:
+        threshold = _required_threshold(sums)
+        asked = (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:
-            yield f"needs the step secure-sum; {_add_sum(run)}"
+            yield f"needs the step secure-sum; {_secure_sum_advice(run)}"
         if isinstance(asked, int) and asked < threshold:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
         sites = max(sums.sites, threshold)
@@ -159,12 +169,14 @@ def _requires(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
         if run.group is not None and run.group < sites:
             yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
     if settings.requires.noise is not None:
-        yield from _noise(settings.requires.noise, run, _own_noise(settings))
+        yield from _noise_objections(settings.requires.noise, run, _own_noise_example(settings))
 
 
-def _noise(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
+def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
+    """Yield the reasons why the run's noise is weaker than `wanted`. The advice quotes `example`."""
     trainers = [role for role in run.own if not is_class(role, "statistics-client")]
-    is_study, noise = len(trainers) < len(run.own), run.noise
+    is_study = len(trainers) < len(run.own)
+    noise = run.noise
     if any(is_class(role, "tree-client") for role in trainers):
         yield "needs noise, which trees do not have; train another model"
     if wanted.at == "clients" and (is_study or not _adds_noise(run)):
@@ -173,31 +185,35 @@ def _noise(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
     if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
         yield "needs noise; add 'epsilon'"
     epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
-    epsilons += [noise.epsilon or math.inf] if noise else []
+    if noise:
+        epsilons.append(noise.epsilon or math.inf)
     if wanted.epsilon and not all(
         isinstance(each, int | float) and each <= wanted.epsilon for each in epsilons
     ):
         yield f"allows an epsilon of {wanted.epsilon:g} for a run; write that 'epsilon', or less"
 
 
-def _threshold(sums: RequiredSum) -> int:
+def _required_threshold(sums: RequiredSum) -> int:
     return sums.threshold or sums.sites
 
 
 def _has_noisy_study(run: Proposal) -> bool:
-    """Tell whether all that the run asks about tables is for studies with noise."""
+    """Return True if the run computes statistics, and all its servers for tables add noise."""
     servers = [role for role in run.at_hub if any(is_class(role, name) for name in _HIDING)]
     return bool(servers) and all(options_of(role, "statistics").get("epsilon") for role in servers)
 
 
-def _min_count(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection if the run's own `min_count` or batch size is below the site's `min_count`."""
     least = settings.least_rows
     for short, (key, example) in _HIDING.items():
         for role in (role for role in (*run.own, *run.at_hub) if is_class(role, short)):
             asked = options_of(role, key).get("min_count", _DEFAULT_MIN_COUNT)
             if not (isinstance(asked, int | float) and asked >= least):
                 yield f"is {least}, and that of the run is {asked}; write '{example.format(least)}'"
-    for reading in () if _has_strong_noise(settings, run) else readings_in(run.own):
+    if _has_strong_noise(settings, run):
+        return
+    for reading in readings_in(run.own):
         size = reading.get("batch_size", _DEFAULT_BATCH if reading.get("part") == "train" else least)
         if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
             yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
@@ -212,15 +228,16 @@ def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
     return (is_strong and are_trainers) or settings.epsilon is not None  # see `require_honoured`
 
 
-def _max_seconds(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+def _time_limit_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+    """Yield an objection if the run asks for more time than the rule `max_seconds` allows."""
     assert settings.max_seconds is not None
     if run.max_seconds is not None and run.max_seconds > settings.max_seconds:
         yield f"allows {ago(settings.max_seconds)}; write 'max_seconds: {settings.max_seconds:g}' in 'fleet'"
 
 
-def _readers(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
+def _reader_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
     """Object to each way of reading the site's data that would not keep the floors, or count a row twice."""
-    has_own_readers = run.signed or (bool(settings.allow) and _has_only_defaults(settings))
+    has_own_readers = run.signed or (bool(settings.allow) and _has_only_default_rules(settings))
     for role in run.own:
         elements = value_at(role, "impl")
         for element in elements.values() if isinstance(elements, Mapping) else ():
@@ -238,6 +255,7 @@ def _readers(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
 
 
 def _has_distinct_paths(reading: Mapping[str, Any]) -> bool:
+    """Return True if the parts of the data have one path each, and none of them lies inside another."""
     given = [reading.get(key) for key in (*SOURCES, "validation", "test")]
     paths = [each for each in given if not isinstance(each, int | float | None)]
     return all(isinstance(each, str) for each in paths) and not any(
@@ -245,7 +263,8 @@ def _has_distinct_paths(reading: Mapping[str, Any]) -> bool:
     )
 
 
-def _has_only_defaults(settings: DeviceSettings) -> bool:
+def _has_only_default_rules(settings: DeviceSettings) -> bool:
+    """Return True if the owner has written no rule about the data, so that only defaults apply."""
     return settings.min_count is None and set(settings.rules_in_force) <= {"min_count", "max_seconds"}
 
 
@@ -259,33 +278,40 @@ def require_honoured(settings: DeviceSettings, roles: Mapping[str, type | None])
 
 
 def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]) -> None:
-    """Do the same as `require_honoured` for one role, without its class."""
-    unasked = {"max_seconds", *["min_count"] * (settings.min_count is None)}
-    for rule in (rule for rule in settings.rules_in_force if rule not in {*unasked, *honours}):
-        raise ValueError(
-            f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
-            "rule in 'honours', such as epoch"
-        )
+    """Raise ValueError if a rule of the site is not in `honours`, the rules that a role declares to keep."""
+    covered = {"max_seconds", *honours}
+    if settings.min_count is None:
+        covered.add("min_count")
+    for rule in settings.rules_in_force:
+        if rule not in covered:
+            raise ValueError(
+                f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
+                "rule in 'honours', such as epoch"
+            )
 
 
 def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
-    """Return the floors for the process of a run that `check_rules` has accepted."""
-    sums = settings.requires.secure_sum if settings.requires else None
-    is_noisy = _has_strong_noise(settings, run)
-    needs_noise = is_noisy or bool(settings.requires and settings.requires.noise)
-    steps = {
-        "noise": run.noise.step if run.noise and needs_noise else None,
-        "secure-sum": (run.secure_sum or {}) if sums else None,
-    }
+    """Translate a site's rules into the limits that the library keeps in the process of an accepted run."""
+    has_strong_noise = _has_strong_noise(settings, run)
+    required = settings.requires or Requirements()
+    steps = []
+    if run.noise and run.noise.step is not None and (has_strong_noise or required.noise):
+        steps.append({"noise": dict(run.noise.step)})
+    sites = 0
+    threshold = 2
+    if required.secure_sum:
+        steps.append({"secure-sum": dict(run.secure_sum or {})})
+        sites = required.secure_sum.sites
+        threshold = _required_threshold(required.secure_sum)
     return Floors(
         active=True,
         min_count=settings.least_rows,
-        least_rows=1 if is_noisy else settings.least_rows,
+        least_rows=1 if has_strong_noise else settings.least_rows,
         blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
         columns=[{"path": path, **vars(rule)} for path, rule in _column_rules(settings)],
-        steps=[{name: dict(options)} for name, options in steps.items() if options is not None],
-        sites=sums.sites if sums else 0,
-        threshold=_threshold(sums) if sums else 2,
+        steps=steps,
+        sites=sites,
+        threshold=threshold,
     )
 
 

@@ -7,26 +7,22 @@ could forge first keys, so the owners compare the fingerprint of all keys on ano
 from __future__ import annotations
 
 import hashlib
-import json
 import logging
 import os
 import re
-import threading
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.common.formats import checked_content
-from roleml.hub.common.messages import CheckIn, from_mapping
 from roleml.hub.common.signatures import require_cryptography
-from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings, HubSettings
+from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.secure import KEYS
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
 
-_LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")
+KEY_LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")
 #: The file with the names of all devices of which a key was ever accepted.
 _MET = "met.txt"
 
@@ -37,56 +33,6 @@ def fingerprint(keys: Mapping[str, str]) -> str:
     return hashlib.sha256(lines.encode()).digest()[:20].hex("-", 2)
 
 
-class KeyDirectory:
-    """The hub's file with the last public key of each device. Thread-safe."""
-
-    def __init__(self, file: Path) -> None:
-        self._file, self._lock = file, threading.Lock()
-        self._keys: dict[str, str] | None = None
-        #: the last offer with its fingerprint, and the settings for which it was made
-        self._offer: tuple[dict[str, str], str, HubSettings] | None = None
-
-    def load(self) -> None:
-        """Read the file. Raises CommandError if it has a later format, as the other methods do."""
-        with self._lock:
-            self._stored()
-
-    def record(self, name: str, key: str) -> bool:
-        """Keep the key that a device has named, and return true if it is new."""
-        with self._lock:
-            keys = self._stored()
-            if not _LINE.fullmatch(f"{name}:{key}") or keys.get(name) == key:
-                return False
-            logger.info("%s has %s", name, "another signing key" if name in keys else "a signing key")
-            keys[name], self._offer = key, None
-            try:
-                replace_text(self._file, json.dumps(keys, indent=1))
-            except OSError as error:  # each device names its key again
-                logger.warning("the public keys cannot be stored: %s", error)
-            return True
-
-    def news_for(self, told: CheckIn, settings: HubSettings) -> dict[str, str] | None:
-        """Return the keys of all admitted devices, unless this one has seen them or has no key."""
-        if not told.key:
-            return None
-        with self._lock:
-            if self._offer is None or self._offer[2] is not settings:
-                keys = {name: key for name, key in self._stored().items() if settings.is_device(name)}
-                self._offer = keys, fingerprint(keys), settings
-            return None if told.keys_seen == self._offer[1] else self._offer[0]
-
-    def _stored(self) -> dict[str, str]:
-        if self._keys is None:
-            try:
-                stored = from_mapping(dict[str, Any], json.loads(self._file.read_bytes()))
-                if not _LINE.fullmatch(f"format:{stored.get('format')}"):  # a device may have that name
-                    stored = checked_content(stored, self._file)
-                self._keys = from_mapping(dict[str, str], stored)
-            except (OSError, ValueError, TypeError):  # each device names its key again
-                self._keys = {}
-        return self._keys
-
-
 class Keyring:
     """A device's folder for `ROLEML_KEYS`: its own key, and the public keys that it has accepted.
 
@@ -94,7 +40,9 @@ class Keyring:
     """
 
     def __init__(self) -> None:
-        self._folder, self._own, self._said = Path(), "", ""
+        self._folder = Path()
+        self._own = ""
+        self._last_logged = ""
         self._accepted: dict[str, str] = {}
         self._met: set[str] = set()
         #: the keys that the hub has passed on, and their fingerprint; None until it has
@@ -124,76 +72,90 @@ class Keyring:
             ) from error
         self._accepted = {each: key.hex() for each, key in read_public(folder).items()}
         met = (folder / _MET).read_text(encoding="utf-8").split() if (folder / _MET).exists() else []
-        self._met, self._own = {*met, *self._accepted}, self._accepted[name]
+        self._met = {*met, *self._accepted}
+        self._own = self._accepted[name]
 
     def told(self, settings: DeviceSettings) -> dict[str, Any]:
         """Return the fields of `CheckIn`."""
         try:
             self.open(settings)
         except (CommandError, OSError) as error:  # 'sites' was added after the start
-            self._say(logging.WARNING, str(error))
-        return {"key": self._own, "keys_seen": self._seen} if settings.sites else {}
+            self._log_if_new(logging.WARNING, str(error))
+        if settings.sites:
+            return {"key": self._own, "keys_seen": self._seen}
+        return {}
 
     def update(self, settings: DeviceSettings, offered: Mapping[str, str] | None) -> bool:
-        """Accept keys as far as the settings allow. Return true if `refusal` has changed."""
+        """Accept the public keys that the hub has `offered`, as far as the owner allows.
+
+        None means that the offer is unchanged. Return True if the set of unaccepted keys has changed.
+        """
         if offered is not None:
             self._seen = fingerprint(offered)
-            self._offered = {name: key for name, key in offered.items() if _LINE.fullmatch(f"{name}:{key}")}
-        before, self._doubted = self._doubted, set()
+            self._offered = {
+                name: key for name, key in offered.items() if KEY_LINE.fullmatch(f"{name}:{key}")
+            }
+        before = self._doubted
+        self._doubted = set()
         if settings.sites and self._own and self._offered is not None:
             wanted = self._offered | {str(settings.name): self._own}
             first = {name: wanted[name] for name in wanted.keys() & set(settings.sites) - self._met}
             has_consent = settings.accept_keys and settings.accept_keys == fingerprint(wanted)
             try:
-                self._accept(wanted if has_consent else self._accepted | first)
+                self._store_accepted(wanted if has_consent else self._accepted | first)
             except OSError as error:
-                self._say(logging.WARNING, f"the keys of the other sites cannot be stored: {error}")
+                self._log_if_new(logging.WARNING, f"the keys of the other sites cannot be stored: {error}")
             else:
-                self._report(settings, wanted)
+                self._log_fingerprint(settings, wanted)
             self._doubted = {name for name, key in wanted.items() if self._accepted.get(name) != key}
         return before != self._doubted
 
     def refusal(self, devices: Iterable[str]) -> str:
         """Return the reason why the device takes no part in a run with these devices, or an empty text."""
-        names = _listed(self._doubted.intersection(devices))
+        names = _join_sorted(self._doubted.intersection(devices))
         return names and f"its owner has not accepted the new signing key of {names} ('accept_keys')"
 
-    def _accept(self, keys: dict[str, str]) -> None:
+    def _store_accepted(self, keys: dict[str, str]) -> None:
         from roleml.library.secure.identity import write_public
 
         if keys != self._accepted:
             replace_text(self._folder / _MET, "\n".join(sorted({*self._met, *keys})) + "\n")
             write_public(self._folder, {name: bytes.fromhex(key) for name, key in sorted(keys.items())})
-            self._accepted, self._met = keys, {*self._met, *keys}
+            self._accepted = keys
+            self._met = {*self._met, *keys}
 
-    def _report(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
+    def _log_fingerprint(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
+        """Log the fingerprint of the offered keys `wanted`, and which of them need the owner's consent."""
         accepted = self._accepted
         changes = {
             "changed": [name for name in wanted if accepted.get(name, wanted[name]) != wanted[name]],
             "new": wanted.keys() - accepted.keys(),
             "removed": accepted.keys() - wanted.keys(),
         }
-        if found := "; ".join(f"{kind}: {_listed(names)}" for kind, names in changes.items() if names):
-            self._say(
+        found = "; ".join(f"{kind}: {_join_sorted(names)}" for kind, names in changes.items() if names)
+        if found:
+            self._log_if_new(
                 logging.WARNING,
                 f"the hub passes on other signing keys ({found}). This device refuses runs with a key that "
                 "you have not accepted. If the other sites confirm this fingerprint, add it to your file: "
                 f"accept_keys: {fingerprint(wanted)}",
             )
         elif missing := set(settings.sites) - self._met:
-            self._say(logging.INFO, f"the fingerprint of all keys waits for {_listed(missing)} to join")
+            self._log_if_new(
+                logging.INFO, f"the fingerprint of all keys waits for {_join_sorted(missing)} to join"
+            )
         else:
-            self._say(
+            self._log_if_new(
                 logging.INFO,
-                f"the keys of {_listed(accepted)} have the fingerprint {fingerprint(accepted)}. Compare it "
+                f"the keys of {_join_sorted(accepted)} have the fingerprint {fingerprint(accepted)}. Compare it "
                 "with the other sites, for example by phone. Until then, you trust the hub",
             )
 
-    def _say(self, level: int, text: str) -> None:
-        if text != self._said:
+    def _log_if_new(self, level: int, text: str) -> None:
+        if text != self._last_logged:
             logger.log(level, "%s", text)
-        self._said = text
+        self._last_logged = text
 
 
-def _listed(names: Iterable[str]) -> str:
+def _join_sorted(names: Iterable[str]) -> str:
     return ", ".join(sorted(names))

@@ -19,22 +19,27 @@ def placement_problem(study: Study, machine: str, hosts: Mapping[str, str]) -> s
     """Return the reason why a device has no place in a run, or why the hub cannot run it with `hosts`."""
     if study.actors:
         return ""
-    return next(_of_all(study, list(hosts)) if machine == HUB else _of_device(study, machine), "")
+    if machine == HUB:
+        return next(_problems_of_fleet(study, list(hosts)), "")
+    return next(_problems_of_device(study, machine), "")
 
 
 def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
     """Return the devices of each lowest aggregator of a hierarchy."""
+    if study.actors:
+        return {}
     groups = {}
-    for actor in () if study.actors else study.config.get("roles") or ():
+    for actor in study.config.get("roles") or ():
         rule = value_at(study.config, "relationship_rules", actor, "client")
-        if class_of(_aggregator(study, actor)) == _AGGREGATOR and isinstance(rule, str):
+        if class_of(_aggregator_config(study, actor)) == _AGGREGATOR and isinstance(rule, str):
             pattern = rule.partition("/")[0]
             pattern = ClientNames.resolved(pattern, dict.fromkeys(devices, ())) or pattern
             groups[actor] = match_actors(devices, pattern)
     return groups
 
 
-def _of_device(study: Study, name: str) -> Iterator[str]:
+def _problems_of_device(study: Study, name: str) -> Iterator[str]:
+    """Yield the reasons why a device does not fit into the run's actors, groups or gossip graph."""
     others = one_by_one(each for each in study.config["profiles"] if each["name"] != "client")
     if any(each["name"] == name for each in others):
         yield f"the run has another actor named {name}; rename the device, or leave it out with --devices"
@@ -44,36 +49,42 @@ def _of_device(study: Study, name: str) -> Iterator[str]:
         yield "it is in no group of the run's 'aggregators'; add its name or one of its labels there"
     if len(own) > 1:
         yield f"it is in the groups of {own[0]} and {own[1]}; give each device one group in 'aggregators'"
-    edges = _graph(study).get("graph")
+    edges = _gossip_graph(study).get("graph")
     if isinstance(edges, list) and not any(name in edge for edge in edges):
         yield "no edge of the run's 'graph' has its name; add one"
 
 
-def _of_all(study: Study, devices: list[str]) -> Iterator[str]:
+def _problems_of_fleet(study: Study, devices: list[str]) -> Iterator[str]:
+    """Yield the reasons why the chosen devices cannot fill the run's groups or gossip graph."""
     if not devices:  # the run is queued
         return
     for actor, members in groups_in(study, devices).items():
-        if len(members) < (least := options_of(_aggregator(study, actor)).get("at_least", 1)):
+        least = options_of(_aggregator_config(study, actor)).get("at_least", 1)
+        if len(members) < least:
             yield (
                 f"{actor} needs {counted(least, 'device')}, and has {len(members)} of {', '.join(devices)}; "
                 "correct 'aggregators', or wait for more devices with 'at_least' in 'fleet'"
             )
-    if graph := _graph(study):
+    graph = _gossip_graph(study)
+    if graph:
         from roleml.library.architectures.gossip import checked_neighbours  # needs NumPy, as gossip does
 
         try:
-            checked_neighbours(sorted(devices), graph, options_of(_peer(study)).get("merger"))
+            checked_neighbours(sorted(devices), graph, options_of(_peer_config(study)).get("merger"))
         except ValueError as error:
             yield f"with the devices {', '.join(devices)}: {error}"
 
 
-def _aggregator(study: Study, actor: str) -> object:
+def _aggregator_config(study: Study, actor: str) -> object:
     return value_at(study.config, "roles", actor, "aggregator")
 
 
-def _peer(study: Study) -> object:
+def _peer_config(study: Study) -> object:
     return value_at(study.config, "roles", CLIENTS, "peer")
 
 
-def _graph(study: Study) -> Mapping[str, object]:
-    return options_of(_peer(study), "graph") if class_of(_peer(study)) == PEER else {}
+def _gossip_graph(study: Study) -> Mapping[str, object]:
+    """Return the option `graph` of a gossip run, or an empty mapping for other architectures."""
+    if class_of(_peer_config(study)) == PEER:
+        return options_of(_peer_config(study), "graph")
+    return {}

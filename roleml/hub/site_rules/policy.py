@@ -19,10 +19,11 @@ from typing import Any
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.messages import HUB, Assignment
 from roleml.hub.common.signatures import is_signed_by
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
 from roleml.hub.site_rules.enforcement import check_rules, require_listed, require_secure_sum
 from roleml.hub.site_rules.placement import groups_in, placement_problem
-from roleml.hub.site_rules.proposal import Proposal, Use, class_of
+from roleml.hub.site_rules.proposal import Proposal, class_of
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
@@ -72,23 +73,25 @@ class Allowed:
         """Raise ValueError for a full name that is not allowed."""
         released = released_name(name)
         is_class = name.rpartition(".")[2][:1].isupper()
-        known = released in _SHORT or _matches(released, _CLASSES if is_class else _FUNCTIONS)
-        if not _matches(released, self._patterns) and (not known or _matches(released, _NEVER)):
+        known = released in _SHORT or _matches_any(released, _CLASSES if is_class else _FUNCTIONS)
+        if not _matches_any(released, self._patterns) and (not known or _matches_any(released, _NEVER)):
             raise ValueError(f"{name} is not allowed here")
 
 
 def is_trusted(settings: DeviceSettings, owner: str, submission: Submission) -> bool:
-    """Tell whether the owner has signed the run with a key that this machine trusts."""
+    """Return True if the submitter `owner` has signed the run with a key that this machine trusts."""
     key = settings.trusts.get(owner)
     return key is not None and is_signed_by(submission.content, submission.signature, key)
 
 
 def refusal_reason(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> str:
     """Return the reason why this machine does not take part in a run, or an empty text."""
-    owner, study = assignment.owner, _study_at(settings, assignment, submission)
+    owner = assignment.owner
+    study = _study_with_labels(settings, assignment, submission)
     if settings.works_for is not None and owner not in settings.works_for:
         return f"it does not work for {owner}"
-    if reason := placement_problem(study, settings.name or HUB, assignment.hosts):
+    reason = placement_problem(study, settings.name or HUB, assignment.hosts)
+    if reason:
         return reason
     configs = study.configs_for(settings.name or HUB, assignment.hosts).values()
     trusted = is_trusted(settings, owner, submission)
@@ -134,7 +137,8 @@ def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submiss
 
 def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Proposal:
     """Return the roles of a run, as this site sees them. Raises ValueError if the site lacks its data."""
-    study, hosts = _study_at(settings, assignment, submission), assignment.hosts
+    study = _study_with_labels(settings, assignment, submission)
+    hosts = assignment.hosts
     settings = replace(settings, script=settings.script or SCRIPT_FILE)
     own = [
         with_local_paths(each, settings, study, "")
@@ -150,7 +154,7 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
     )
 
 
-def _study_at(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
+def _study_with_labels(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
     """Return the study with its labels resolved. While it is queued, a device knows only its own labels."""
     own = {label: [settings.name or HUB] for label in settings.labels}
     return submission.study.with_labels(assignment.labelled if assignment.hosts else own)
@@ -172,7 +176,11 @@ def require_sums(roles: Mapping[str, type | None]) -> None:
 def with_local_paths(
     config: Mapping[str, Any], settings: DeviceSettings, study: Study, results: str
 ) -> dict[str, Any]:
-    """Return an actor's configuration with this machine's data and folder. Raises ValueError without."""
+    """Return an actor's configuration with this machine's paths in place of the run's placeholders.
+
+    Files that the run writes go to the folder `results`. Raises ValueError if the machine lacks the data set
+    or the script.
+    """
 
     has_script = runs_script(config)
 
@@ -181,7 +189,7 @@ def with_local_paths(
             return {key: local(item, (*place, str(key))) for key, item in value.items()}
         if isinstance(value, list):
             return [local(item, place) for item in value]
-        if not isinstance(value, str) or not _is_localised(place) or _is_word(place, has_script):
+        if not isinstance(value, str) or not _may_be_path(place) or _is_free_text(place, has_script):
             return value
         if value.startswith(IN_RUN):
             return f"{results}/{value.removeprefix(IN_RUN)}"
@@ -191,9 +199,11 @@ def with_local_paths(
                     "it has no script of its own, and the run has none with a signature that it trusts"
                 )
             return settings.script
-        data = _data_in(value, study)
+        data = _data_prefix(value, study)
         if data is None:
-            return os.path.join(results, value) if place[-1] == _DESTINATION else value
+            if place[-1] == _DESTINATION:
+                return os.path.join(results, value)
+            return value
         name = Path(data.removeprefix(DATA)).name
         path = (
             settings.data_for(name) if name == Path(study.fleet.data or "").name else settings.data.get(name)
@@ -205,23 +215,24 @@ def with_local_paths(
     return {**config, "roles": {name: local(role, ()) for name, role in config["roles"].items()}}
 
 
-def _is_localised(place: _Place) -> bool:
+def _may_be_path(place: _Place) -> bool:
     """Tell whether a text at this place in a role can stand for a path. Keys and names cannot."""
     return bool(place) and place[-1] not in (_KEY, *_NAMING_KEYS)
 
 
-def _is_word(place: _Place, has_script: bool) -> bool:
-    """Tell whether a place in a role is within an option in `_WORDS`, and not just any such key."""
+def _is_free_text(place: _Place, has_script: bool) -> bool:
+    """Return True if a place in a role is inside an option of data whose values are arbitrary words."""
     inner = place[3 + has_script :] if place[:3:2] == ("impl", "constructor_args") else ()
     return bool(inner) and inner[0] in _WORDS
 
 
 def runs_script(config: Mapping[str, Any]) -> bool:
+    """Return True if a role in an actor's configuration trains with a script."""
     return any(each.path[-2:] == ("constructor_args", "script") for each in values_in(config["roles"]))
 
 
-def _data_in(text: str, study: Study) -> str | None:
-    """Return the run's name for the data of devices, if a path begins with it."""
+def _data_prefix(text: str, study: Study) -> str | None:
+    """Return the placeholder for the devices' data with which `text` begins, or None if there is none."""
     if not study.actors:
         return text if text.startswith(DATA) else None
     data = (study.fleet.data or "").rstrip("/")
@@ -236,12 +247,13 @@ def _check_unsigned(config: Mapping[str, Any], allowed: Allowed, study: Study) -
     if config["name"] == CONDUCTOR and any(re.match(r"\W*configure\b", each) for each in commands):
         raise ValueError("the command 'configure' is not allowed here")
     roles = [role if isinstance(role, Mapping) else {"class": role} for role in config["roles"].values()]
-    if has_script := runs_script(config):
+    has_script = runs_script(config)
+    if has_script:
         _check_script(roles, study)
-    for place, text in _texts(roles):
+    for place, text in _walk_strings(roles):
         if text == SCRIPT and place != (*_OF_SCRIPT, "script"):
             raise ValueError("its script can only be run")
-        if not _is_word(place, has_script):
+        if not _is_free_text(place, has_script):
             _check_text(place, text, allowed, study)
 
 
@@ -254,7 +266,7 @@ def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> Non
     key = place[-1]
     if key.startswith("deserializer") or key == "trust_remote_code":
         raise ValueError(f"{key!r} could run code from a file")
-    data = _data_in(text, study) if _is_localised(place) else None
+    data = _data_prefix(text, study) if _may_be_path(place) else None
     if data and key == _DESTINATION:
         raise ValueError(f"{key!r} would write into its data")
     if text.startswith(IN_RUN) and key != _DESTINATION:
@@ -281,35 +293,35 @@ def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
     is_trainer = released_name(str(role.get("class"))) in ("script", released_name(SHORT_NAMES["script"]))
     if len(roles) > 1 or not is_trainer or role.get("impl") != {"model": {"constructor_args": plain}}:
         raise ValueError("it only runs its own script, without 'script_args' or other roles")
-    for place, text in _texts(given.get("data")):
+    for place, text in _walk_strings(given.get("data")):
         option = place[0] if place else _KEY
         if option in ("source", "test", "validation"):
             is_share = place[1:] == () and isinstance(given["data"][option], int | float)
-            if not is_share and not (_is_localised(place) and _data_in(text, study)):
+            if not is_share and not (_may_be_path(place) and _data_prefix(text, study)):
                 raise ValueError(f"its script only reads its data, not {text}")
-        elif option == "division" or (option in ("transforms", "augment") and not _is_plain(text)):
+        elif option == "division" or (option in ("transforms", "augment") and not _cannot_be_imported(text)):
             raise ValueError(f"{option!r} could run other code in its script")
 
 
-def _is_plain(text: str) -> bool:
+def _cannot_be_imported(text: str) -> bool:
     """Tell whether a text is a number, or has no dot."""
     return "." not in text or re.fullmatch(r"-?\d+\.\d+(e[-+]\d+)?", text) is not None
 
 
-def _texts(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:
+def _walk_strings(value: Any, place: _Place = ()) -> Iterator[tuple[_Place, str]]:
     """Yield all keys and values in a configuration as text, each with the keys that lead to it."""
     if isinstance(value, Mapping):
         for key, item in value.items():
-            yield from _texts(key, (*place, _KEY))
-            yield from _texts(item, (*place, str(key)))
+            yield from _walk_strings(key, (*place, _KEY))
+            yield from _walk_strings(item, (*place, str(key)))
     elif isinstance(value, list):
         for item in value:
-            yield from _texts(item, place)
+            yield from _walk_strings(item, place)
     elif isinstance(value, str | int | float | datetime.date):
         yield place, str(value)
     elif value is not None:
         raise ValueError(f"{'.'.join(place)} is not plain data")
 
 
-def _matches(name: str, patterns: Sequence[str]) -> bool:
+def _matches_any(name: str, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(name, pattern) for pattern in patterns)

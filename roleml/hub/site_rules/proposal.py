@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.common.site_use import Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.names import SHORT_NAMES, released_name
@@ -17,7 +18,7 @@ from roleml.shared.collections.nested import value_at
 
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
-_DELTA, _MIN_COUNT = 1e-5, "min_count"
+_DELTA = 1e-5
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
 PEER = "roleml.library.architectures.gossip.Peer"
@@ -40,50 +41,10 @@ class Noise:
     def __str__(self) -> str:
         who = "this device" if self.is_own else "the hub"
         unit = "each record" if self.unit == "records" else "the whole site"
-        return f"noise that {who} adds for {unit}" + (
-            f" (epsilon {self.epsilon:.3g})" if self.epsilon else ""
-        )
-
-
-@dataclass(frozen=True)
-class Use:
-    """The things that a run does at one site. `dataclasses.asdict` gives JSON types."""
-
-    #: the classes of the roles at this site
-    roles: list[str] = field(default_factory=list)
-    #: the device's path of each data set that the run reads, by its name
-    data: dict[str, str] = field(default_factory=dict)
-    #: the columns that it names; None if it takes all that the site's rules allow
-    columns: list[str] | None = None
-    #: phrases such as `secure-sum` and `min_count 5`; empty if the run has no protection
-    protection: list[str] = field(default_factory=list)
-    #: the most that the noise of this device would cost; None if the device adds none
-    epsilon: float | None = None
-    #: true if the run has a signature that the device trusts, so that it may bring any code
-    signed: bool = False
-
-    def covers(self, other: Use) -> bool:
-        """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
-        promised = {each for each in self.protection if not each.startswith(_MIN_COUNT)}
-        return (
-            {*other.roles} <= {*self.roles}
-            and other.data.keys() <= self.data.keys()
-            and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
-            and promised <= {*other.protection}
-            and other.signed <= self.signed
-        )
-
-    def lines(self) -> list[tuple[str, str]]:
-        """Return labelled lines for the owner of the site."""
-        code = "its own, signed, with all rights of the device" if self.signed else "only installed code"
-        return [
-            ("roles", ", ".join(self.roles)),
-            ("code", code),
-            ("data", ", ".join(self.data) or "none"),
-            ("columns", "all that the rules allow" if self.columns is None else ", ".join(self.columns)),
-            ("protection", "; ".join(self.protection) or "none"),
-            ("epsilon", "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"),
-        ]
+        text = f"noise that {who} adds for {unit}"
+        if self.epsilon:
+            text += f" (epsilon {self.epsilon:.3g})"
+        return text
 
 
 @dataclass(frozen=True)
@@ -107,31 +68,41 @@ class Proposal:
 
     @cached_property
     def noise(self) -> Noise | None:
-        return _noise_of(self.own, self.at_hub)
+        return _find_noise(self.own, self.at_hub)
 
     @cached_property
     def secure_sum(self) -> Mapping[str, Any] | None:
         """The options of the step `secure-sum`, if the run has it."""
-        steps = _steps_in([*self.own, *self.at_hub])
+        steps = _update_steps([*self.own, *self.at_hub])
         return next((options for name, options, _ in steps if name == "secure-sum"), None)
 
     def use(self, settings: DeviceSettings) -> Use:
-        """Return the summary for the owner of the site."""
-        named, noise = list(map(columns_in, readings_in(self.own))), self.noise
-        columns = list({name: None for names, _ in named for name in names})
-        protection = [
-            "" if self.secure_sum is None else "secure-sum",
-            str(noise or ""),
-            f"{_MIN_COUNT} {settings.least_rows}" if settings.least_rows > 1 else "",
-        ]
+        """Summarise the roles, data, columns and protection of the run, for the owner of the site."""
+        protection = []
+        if self.secure_sum is not None:
+            protection.append("secure-sum")
+        epsilon = None
+        if self.noise is not None:
+            protection.append(str(self.noise))
+            if self.noise.is_own:
+                epsilon = self.noise.epsilon
+        if settings.least_rows > 1:
+            protection.append(f"min_count {settings.least_rows}")
         return Use(
-            list(dict.fromkeys(map(class_of, self.own))),
-            data_at(self.own, settings.data),
-            columns if named and all(are_all for _, are_all in named) else None,
-            list(filter(None, protection)),
-            noise.epsilon if noise and noise.is_own else None,
-            self.signed,
+            roles=list(dict.fromkeys(map(class_of, self.own))),
+            data=data_at(self.own, settings.data),
+            columns=self._used_columns(),
+            protection=protection,
+            epsilon=epsilon,
+            signed=self.signed,
         )
+
+    def _used_columns(self) -> list[str] | None:
+        """Return the columns that the run names, or None if it may also read others."""
+        per_reader = [columns_in(reading) for reading in readings_in(self.own)]
+        if not per_reader or not all(is_complete for _, is_complete in per_reader):
+            return None
+        return list(dict.fromkeys(name for names, _ in per_reader for name in names))
 
 
 def class_of(role: Any) -> str:
@@ -155,30 +126,34 @@ def options_of(role: Any, *keys: str) -> Mapping[str, Any]:
     return found if isinstance(found, Mapping) else {}
 
 
-def _steps_in(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
+def _update_steps(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
     """Yield the name and the options of each step in the `updates` of some roles, and its role."""
     for role in roles:
-        steps = options_of(role).get("updates")
-        for step in steps if isinstance(steps, list) else [steps]:
-            for name, options in (step if isinstance(step, Mapping) else {step: None}).items():
-                if isinstance(name, str):
+        for step in _as_list(options_of(role).get("updates")):
+            if isinstance(step, str):
+                yield step, {}, role
+            elif isinstance(step, Mapping):
+                for name, options in step.items():
                     yield name, options if isinstance(options, Mapping) else {}, role
 
 
 def readings_in(value: Any) -> Iterator[Mapping[str, Any]]:
-    """Yield the options of all data that a configuration reads."""
+    """Yield the arguments of each data reader in a configuration: all mappings with a key of `SOURCES`."""
     if isinstance(value, Mapping) and not value.keys().isdisjoint(SOURCES):
         yield value
-    elif isinstance(value, Mapping | list):
-        for item in value.values() if isinstance(value, Mapping) else value:
+    elif isinstance(value, Mapping):
+        yield from readings_in(list(value.values()))
+    elif isinstance(value, list):
+        for item in value:
             yield from readings_in(item)
 
 
 def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
-    """Return those of a device's data sets that a localised configuration names anywhere."""
-    if isinstance(value, Mapping | list):
-        items = value.values() if isinstance(value, Mapping) else value
-        return {name: path for item in items for name, path in data_at(item, data).items()}
+    """Return those of a device's paths, `data`, that occur in the configuration `value`, by name."""
+    if isinstance(value, Mapping):
+        return data_at(list(value.values()), data)
+    if isinstance(value, list):
+        return {name: path for item in value for name, path in data_at(item, data).items()}
     return {
         Path(path).name if name == ANY else name: path
         for name, path in data.items()
@@ -188,12 +163,13 @@ def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
 
 def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     """Return the columns that the options of data name, and True if the run uses no others."""
-    schema, named = reading.get("schema"), [reading.get(option) for option in _COLUMNS]
+    schema = reading.get("schema")
+    named = [reading.get(option) for option in _COLUMNS]
     inputs = [value_at(each, "name") for each in value_at(schema, "inputs") or ()]
     names = [
         str(name)
         for given in (inputs, value_at(schema, "target"), *named)
-        for name in (given if isinstance(given, list) else [given])
+        for name in _as_list(given)
         if name is not None and not isinstance(name, bool)
     ]
     has_inputs = bool(inputs or reading.get("columns") or reading.get("text") or reading.get("files"))
@@ -201,31 +177,45 @@ def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
     return list(dict.fromkeys(names)), has_inputs and has_target
 
 
-def _noise_of(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
-    """Return the noise of a run, given the roles of this device and of the hub. Its own counts most."""
+def _find_noise(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
+    """Return the differential privacy that the roles of this site and of the hub configure, if any.
+
+    If there are several kinds, prefer noise that this device adds, and then noise with a known epsilon.
+    """
     found = [
-        Noise("records", True, _number(options.get("epsilon")), _number(options.get("delta")) or _DELTA)
+        Noise(
+            "records",
+            True,
+            _positive_number(options.get("epsilon")),
+            _positive_number(options.get("delta")) or _DELTA,
+        )
         for options in (options_of(role) for role in own if is_class(role, "record-trainer"))
     ]
-    for name, options, role in _steps_in([*own, *at_hub]):
+    for name, options, role in _update_steps([*own, *at_hub]):
         if name == "noise":
-            is_own, delta = options.get("at") == "clients", _number(options.get("delta")) or _DELTA
-            epsilon = _own_epsilon(options, options_of(role), delta) if is_own else options.get("epsilon")
-            found.append(Noise("site", is_own, _number(epsilon), delta, options))
-    found += [
-        Noise("records", False, epsilon, _number(options.get("delta")) or _DELTA)
-        for options in (options_of(role, "statistics") for role in at_hub)
-        if (epsilon := _number(options.get("epsilon")))
-    ]
+            is_own = options.get("at") == "clients"
+            delta = _positive_number(options.get("delta")) or _DELTA
+            epsilon = (
+                _epsilon_of_client_noise(options, options_of(role), delta)
+                if is_own
+                else options.get("epsilon")
+            )
+            found.append(Noise("site", is_own, _positive_number(epsilon), delta, options))
+    for role in at_hub:
+        options = options_of(role, "statistics")
+        epsilon = _positive_number(options.get("epsilon"))
+        if epsilon:
+            found.append(Noise("records", False, epsilon, _positive_number(options.get("delta")) or _DELTA))
     return min(found, key=lambda each: (not each.is_own, each.epsilon is None), default=None)
 
 
-def _own_epsilon(step: Mapping[str, Any], role: Mapping[str, Any], delta: float) -> float | None:
+def _epsilon_of_client_noise(step: Mapping[str, Any], role: Mapping[str, Any], delta: float) -> float | None:
     """Return the cost of `noise` at the clients, without the noise that other clients add."""
-    multiplier, rounds = _number(step.get("multiplier")), _number(role.get("rounds"))
-    together = _number(step.get("together")) or 1
+    multiplier = _positive_number(step.get("multiplier"))
+    rounds = _positive_number(role.get("rounds"))
+    together = _positive_number(step.get("together")) or 1
     if together == 1 and step.get("epsilon") is not None:
-        return _number(step["epsilon"])
+        return _positive_number(step["epsilon"])
     if not (multiplier and rounds and delta < 1 and find_spec("dp_accounting")):
         return None
     from roleml.library.updates.accountant import Accountant
@@ -233,5 +223,12 @@ def _own_epsilon(step: Mapping[str, Any], role: Mapping[str, Any], delta: float)
     return Accountant(delta, distance=2).epsilon_after(multiplier / math.sqrt(together * rounds))
 
 
-def _number(value: Any) -> float | None:
-    return float(value) if isinstance(value, int | float) and 0 < value < math.inf else None
+def _positive_number(value: Any) -> float | None:
+    """Return the value as a float if it is a finite number above zero, and otherwise None."""
+    if isinstance(value, int | float) and 0 < value < math.inf:
+        return float(value)
+    return None
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]

@@ -86,8 +86,10 @@ class Budget:
     )
 
 
-_OF_ONE = Either((_NAMES, Record.of(Columns, "columns_rule", "the columns of a data set")))
-_COLUMNS = Either((_NAMES, MappingOf(Text("a name of data"), _OF_ONE, "names of data to columns")))
+_COLUMNS_OF_ONE_DATA_SET = Either((_NAMES, Record.of(Columns, "columns_rule", "the columns of a data set")))
+_COLUMNS = Either(
+    (_NAMES, MappingOf(Text("a name of data"), _COLUMNS_OF_ONE_DATA_SET, "names of data to columns"))
+)
 _STEPS = {
     "secure-sum": Field(Record.of(RequiredSum, "required_sum", "'secure-sum'"), "secure aggregation"),
     "noise": Field(Record.of(RequiredNoise, "required_noise", "'noise'"), "differential privacy"),
@@ -123,15 +125,19 @@ class Rules:
 
 
 def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
-    """Return the fields of `Rules` that have short forms in a file. The types of `values` are checked."""
+    """Convert the keys `columns`, `requires` and `epsilon` of a device's file to the fields of `Rules`.
+
+    The caller has checked the types in `values`. Further mistakes are added to `problems`.
+    """
     found: dict[str, Any] = {}
     if "columns" in values:
-        found["columns"] = _columns(values["columns"], values.get("data", {}), problems)
+        found["columns"] = _read_columns(values["columns"], values.get("data", {}), problems)
     if values.get("requires"):
-        found["requires"] = _requirements(values["requires"], problems)
+        found["requires"] = _read_requirements(values["requires"], problems)
     elif "requires" in values:
         found["requires"] = None
-    if (given := values.get("epsilon")) is not None:
+    given = values.get("epsilon")
+    if given is not None:
         given = without_empty(given) if isinstance(given, Mapping) else {"total": given}
         budget = found["epsilon"] = Budget(**given | {"unit": given.get("unit", Budget.unit).lower()})
         if budget.delta >= 1:
@@ -141,29 +147,41 @@ def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
     return found
 
 
-def _columns(given: Any, data: Mapping[str, str], problems: Problems) -> dict[str, Columns]:
-    def read(rule: Any) -> Columns:
-        if isinstance(rule, Mapping) and (not rule or None in rule.values()):  # this would allow all
+def _read_columns(given: Any, data: Mapping[str, str], problems: Problems) -> dict[str, Columns]:
+    """Return the rule `columns` by the name of each data set. A rule for all data sets has the key `ANY`."""
+
+    def read_rule(rule: Any) -> Columns:
+        if not isinstance(rule, Mapping):
+            return Columns(only=list(rule))
+        if not rule or None in rule.values():  # this would allow all columns
             problems.add(("columns",), "it has an empty key; name a column under 'only' or 'never'")
-        return Columns(**without_empty(rule)) if isinstance(rule, Mapping) else Columns(list(rule))
+        return Columns(**without_empty(rule))
 
     if not isinstance(given, Mapping):
-        return {ANY: read(given)}
-    for_all = {key: given[key] for key in ("only", "never") if key in given and key not in data}
-    found = {name: read(rule) for name, rule in given.items() if name not in for_all}
-    for key in (key for key, names in for_all.items() if isinstance(names, Mapping)):
-        problems.add(("columns", key), "expected a list of columns", at_value=True)
-    for name in found.keys() - {*data, ANY} if data and ANY not in data else ():
-        problems.add(("columns", name), f"'data' has no {name!r}; write one of {', '.join(data)}")
-    if for_all and ANY in found:
-        problems.add(("columns", ANY), "'only' and 'never' are already for all data; remove one of them")
-    return found | ({ANY: read(for_all)} if for_all else {})
+        return {ANY: read_rule(given)}
+    for_all = {key: given[key] for key in vars(Columns()) if key in given and key not in data}
+    rules = {name: read_rule(rule) for name, rule in given.items() if name not in for_all}
+    for key, names in for_all.items():
+        if isinstance(names, Mapping):
+            problems.add(("columns", key), "expected a list of columns", at_value=True)
+    if data and ANY not in data:
+        for name in rules.keys() - {*data, ANY}:
+            problems.add(("columns", name), f"'data' has no {name!r}; write one of {', '.join(data)}")
+    if for_all:
+        if ANY in rules:
+            problems.add(("columns", ANY), "'only' and 'never' are already for all data; remove one of them")
+        rules[ANY] = read_rule(for_all)
+    return rules
 
 
-def _requirements(given: Any, problems: Problems) -> Requirements:
+def _read_requirements(given: Any, problems: Problems) -> Requirements:
+    """Convert the value of `requires`, which is one step or a list of steps, each with or without options."""
     steps: dict[str, dict[str, Any]] = {}
-    for step in given if isinstance(given, list) else [given]:
-        for name, options in ({step.lower(): None} if isinstance(step, str) else step).items():
+    if not isinstance(given, list):
+        given = [given]
+    for step in given:
+        options_by_name = {step.lower(): None} if isinstance(step, str) else step
+        for name, options in options_by_name.items():
             if name in steps:
                 problems.add(("requires",), f"it has {name} twice; write all of its options in one place")
             steps[name] = without_empty(options or {})

@@ -34,7 +34,8 @@ from roleml.shared.yaml_files import load_yaml_with_marks
 S = TypeVar("S", bound="Settings")
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
-_DAY, _TIME = f"({'|'.join(_DAYS)})", r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
+_DAY = f"({'|'.join(_DAYS)})"
+_TIME = r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
 _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
 #: The folder, within that of a device, with the keys of `sites`.
 OWN_KEYS = "keys"
@@ -42,13 +43,16 @@ OWN_KEYS = "keys"
 _ADMITTING = ("works_for", "users", "devices")
 
 
-def _includes(hours: str, moment: datetime.datetime) -> bool:
+def _period_includes(hours: str, moment: datetime.datetime) -> bool:
     """Tell whether a moment is in a period. A night belongs to the day on which it begins."""
     found = _HOURS.fullmatch(hours.strip().lower())
     if found is None:
         raise ValueError(f"expected days, times or both, such as 'mon-fri 18:00-06:00', not {hours!r}")
-    first, last = _DAYS.index(found[1] or "mon"), _DAYS.index(found[2] or found[1] or "sun")
-    begin, end, now = found[3] or "00:00", found[4] or "24:00", f"{moment:%H:%M}"
+    first = _DAYS.index(found[1] or "mon")
+    last = _DAYS.index(found[2] or found[1] or "sun")
+    begin = found[3] or "00:00"
+    end = found[4] or "24:00"
+    now = f"{moment:%H:%M}"
     in_time = begin <= now < end if begin < end else not end <= now < begin
     return in_time and (moment.weekday() - (now < begin) - first) % 7 <= (last - first) % 7
 
@@ -72,7 +76,7 @@ def _check_fingerprint(text: str) -> None:
 
 _NAME = ACTOR.fields["name"].kind
 _NAMES = ListOf(_NAME, "names")
-_PERIODS = ListOf(Name("a period", lambda text: _includes(text, datetime.datetime.min)), "periods")
+_PERIODS = ListOf(Name("a period", lambda text: _period_includes(text, datetime.datetime.min)), "periods")
 _KEYS = MappingOf(_NAME, Name("a public key", _check_key), "users to public keys")
 _CERTIFICATE = Name("a certificate", _check_certificate)
 _FINGERPRINT = Name("a fingerprint", _check_fingerprint)
@@ -118,7 +122,8 @@ class Settings:
     ] = field(default=None, kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:
-        return not self.hours or any(_includes(each, moment) for each in self.hours)
+        """Return True if the key `hours` lets the machine work at this local time."""
+        return not self.hours or any(_period_includes(each, moment) for each in self.hours)
 
     def data_for(self, name: str) -> str | None:
         """Return the path for the data that a run asks for."""
@@ -156,7 +161,7 @@ class DeviceSettings(Rules, Settings):
 
     @property
     def least_rows(self) -> int:
-        """The `min_count` that holds, with its default."""
+        """The effective `min_count`: that of the file, or else 5 with signing keys and 1 without."""
         return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
 
     @property
@@ -184,12 +189,14 @@ class HubSettings(Settings):
     )
 
     def is_user(self, name: str) -> bool:
+        """Return True if the hub accepts runs and questions from this name."""
         return self.users is None or name in (*self.users, *self.admins)
 
     def is_device(self, name: str) -> bool:
-        return (
-            name not in (*(self.users or ()), *self.admins) if self.devices is None else name in self.devices
-        )
+        """Return True if a device with this name may join the hub."""
+        if self.devices is None:
+            return name not in (*(self.users or ()), *self.admins)
+        return name in self.devices
 
 
 DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a device")
@@ -202,11 +209,12 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
     Raises:
         CommandError, ConfigError: the file cannot be read, or a value is wrong.
     """
-    record, values = HUB_FILE if cls is HubSettings else DEVICE_FILE, {}
+    record = HUB_FILE if cls is HubSettings else DEVICE_FILE
+    values = {}
     if file is not None:
-        document, problems = _load(file)
-        values = _checked(record, document, problems, file.parent, is_file=True)
-    values |= _checked(record, given, Problems(), Path())
+        document, problems = _load_document(file)
+        values = _validate_and_convert(record, document, problems, file.parent, is_file=True)
+    values |= _validate_and_convert(record, given, Problems(), Path())
     for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
         if not Path(path).exists():
             raise CommandError(f"{path} does not exist")
@@ -215,21 +223,26 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
 
 def read_device_keys(file: Path) -> dict[str, Any]:
     """Return the keys of a device's file as they are written. Raises as `read_settings`."""
-    document, problems = _load(file)
-    _checked(DEVICE_FILE, document, problems, file.parent, is_file=True)
+    document, problems = _load_document(file)
+    _validate_and_convert(DEVICE_FILE, document, problems, file.parent, is_file=True)
     return dict(document)
 
 
-def _load(file: Path) -> tuple[Any, Problems]:
+def _load_document(file: Path) -> tuple[Any, Problems]:
     """Return the content of a file, and an empty list of problems that knows its lines."""
     with reading(file):
         document, marks = load_yaml_with_marks(file)
     return checked_content(document or {}, file), Problems(marks)
 
 
-def _checked(
+def _validate_and_convert(
     record: Record, document: Any, problems: Problems, base: Path, *, is_file: bool = False
 ) -> dict[str, Any]:
+    """Check a document against the declared keys in `record`, and return the fields of the settings.
+
+    Relative paths begin at `base`. Raises ConfigError with all `problems`.
+    """
+
     def absolute(path: str) -> str:
         return str((base / Path(path).expanduser()).absolute())
 

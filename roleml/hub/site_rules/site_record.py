@@ -18,9 +18,9 @@ from typing import Any
 
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.budget import Ledger
-from roleml.hub.site_rules.proposal import Use
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
@@ -98,8 +98,8 @@ class SiteRecord(Record):
 
     def runs(self) -> list[SiteRun]:
         """Return all runs, the oldest first, each with the epsilon that it has spent until now."""
-        spent = self._spent()
-        with self._current():
+        spent = self._epsilon_by_digest()
+        with self._up_to_date():
             return [
                 replace(each, epsilon=spent.get(each.digest, each.epsilon)) for each in self._runs.values()
             ]
@@ -131,7 +131,7 @@ class SiteRecord(Record):
         """Let a waiting run begin. Raises CommandError for any other run, unless it is approved already."""
         run = self.find(id)
         if run.state == "waiting":
-            self._add("approved", run, by=_person())
+            self._add_event("approved", run, by=_login_name())
         elif not (run.is_open and run.approved_by):
             raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
         return self.find(id)
@@ -139,8 +139,11 @@ class SiteRecord(Record):
     def stop(self, number: int, reason: str = "") -> SiteRun:
         """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
         runs = [each for each in self.runs() if each.number == number] or [self.find(str(number))]
-        for run in (stopped := [each for each in runs if each.is_open]):
-            self._add("declined" if run.state == "waiting" else "stopped", run, by=_person(), reason=reason)
+        stopped = [each for each in runs if each.is_open]
+        for run in stopped:
+            self._add_event(
+                "declined" if run.state == "waiting" else "stopped", run, by=_login_name(), reason=reason
+            )
         return self.find((stopped or runs)[-1].id)
 
     # for the device
@@ -157,63 +160,73 @@ class SiteRecord(Record):
                 and only with the use that the owner has read.
         """
         name, digest = (submission.study.name, submission.digest) if submission else ("", "")
-        with self._current():
+        with self._up_to_date():
             known = self._runs.get((run.number, run.owner, digest))
         known = known or SiteRun("", run.number, run.owner, name, digest)
         if known.state in _DENIALS:
             return ": ".join(filter(None, [_DENIALS[known.state], known.reason]))
         if isinstance(judged, str):
             if (known.state, known.reason) != ("refused", judged):
-                self._add("refused", known, reason=judged)
+                self._add_event("refused", known, reason=judged)
             return judged
         assert submission is not None
         is_known = known.use is not None and known.use.covers(judged)
-        if is_known and known.is_open and known.state in ("running", "failed") and known.part == _part(run):
+        if (
+            is_known
+            and known.is_open
+            and known.state in ("running", "failed")
+            and known.part == _start_id(run)
+        ):
             return ""
         if asks and not (is_known and known.state == "approved"):
             if known.state != "waiting":
-                run_id = self._describe("asked", known, submission, judged)
+                run_id = self._add_event_with_files("asked", known, submission, judged)
                 text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
                 logger.warning(text, run_id, run.owner, self.folder)
             return None
         if run.hosts:
-            self._describe("began", known, submission, judged, _part(run))
+            self._add_event_with_files("began", known, submission, judged, _start_id(run))
         elif known.state not in ("approved", "accepted"):
-            self._describe("accepted", known, submission, judged)
+            self._add_event_with_files("accepted", known, submission, judged)
         return ""
 
     def end_others(self, numbers: Collection[int], digests: Collection[str]) -> None:
         """Record the end of all open runs, except for those with one of these numbers or digests."""
-        with self._current():
+        with self._up_to_date():
             ended = [r for r in self._runs.values() if r.is_open and r.number not in numbers]
         for run in (each for each in ended if each.digest not in digests):
-            self._add("ended" if run.began else "withdrawn", run)
+            self._add_event("ended" if run.began else "withdrawn", run)
 
     def is_stopped(self, run: Assignment) -> bool:
         """Tell whether the owner has stopped a run that has begun."""
-        known = self._begun(run)
+        known = self._find_started(run)
         return known is not None and known.state in _DENIALS
 
     def count(self, run: Assignment, nbytes: int, error: str = "") -> None:
         """Add bytes that the device has sent for a run, with the epsilon so far. Also record its failure."""
-        if (known := self._begun(run)) is None:
+        known = self._find_started(run)
+        if known is None:
             return
-        epsilon = self._spent().get(known.digest, known.epsilon)
+        epsilon = self._epsilon_by_digest().get(known.digest, known.epsilon)
         if nbytes or error or epsilon != known.epsilon:
             total = known.nbytes + nbytes
-            self._add("failed" if error else "sent", known, nbytes=total, epsilon=epsilon, reason=error)
+            self._add_event("failed" if error else "sent", known, nbytes=total, epsilon=epsilon, reason=error)
 
-    def _begun(self, run: Assignment) -> SiteRun | None:
-        with self._current():
-            key = self._parts.get(_part(run))
+    def _find_started(self, run: Assignment) -> SiteRun | None:
+        """Return the run that has begun under the token of this assignment, or None."""
+        with self._up_to_date():
+            key = self._parts.get(_start_id(run))
             return self._runs[key] if key else None
 
-    def _describe(self, event: str, run: SiteRun, submission: Submission, use: Use, part: str = "") -> str:
+    def _add_event_with_files(
+        self, event: str, run: SiteRun, submission: Submission, use: Use, part: str = ""
+    ) -> str:
         """Add an event with the run's use, keep a copy of its files, and return its id."""
-        self._add(event, run, use=use, part=part)
-        with self._current():
+        self._add_event(event, run, use=use, part=part)
+        with self._up_to_date():
             run = self._runs[run.number, run.owner, run.digest]
-        folder, study = self.files_of(run), submission.study
+        folder = self.files_of(run)
+        study = submission.study
         folder.mkdir(parents=True, exist_ok=True)
         with suppress(YAMLError):  # such as an array in the configuration
             save_yaml(folder / "config.yaml", study.config)
@@ -222,17 +235,17 @@ class SiteRecord(Record):
             (folder / "code" / name).write_bytes(content)
         return run.id
 
-    def _add(self, event: str, run: SiteRun, **fields: Any) -> None:
+    def _add_event(self, event: str, run: SiteRun, **fields: Any) -> None:
         self.add(Line(event, run.number, run.owner, run.name, run.digest, **fields))
 
-    def _spent(self) -> dict[str, float]:
+    def _epsilon_by_digest(self) -> dict[str, float]:
         try:
             return {digest: each.epsilon for digest, each in Ledger(self.folder).charges().items()}
         except ValueError:  # see `faults`
             return {}
 
-    def _take(self, line: Line) -> None:
-        super()._take(line)
+    def _apply_line(self, line: Line) -> None:
+        super()._apply_line(line)
         key = line.number, line.owner, line.digest
         if key not in self._runs:
             self._uses[line.number] += 1
@@ -244,20 +257,20 @@ class SiteRecord(Record):
         if line.part:
             self._parts[line.part] = key
 
-    def _forget(self) -> None:
-        super()._forget()
+    def _reset(self) -> None:
+        super()._reset()
         self._runs: dict[tuple[int, str, str], SiteRun] = {}
         self._parts: dict[str, tuple[int, str, str]] = {}
         #: the number of different runs with each number
         self._uses = Counter[int]()
 
 
-def _part(run: Assignment) -> str:
+def _start_id(run: Assignment) -> str:
     """Return a name for one start of a run. The token itself is a secret."""
     return hashlib.sha256(run.token.encode()).hexdigest()[:16]
 
 
-def _person() -> str:
+def _login_name() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError):  # the user of a container may have no name

@@ -60,8 +60,10 @@ def line_table(lines: Sequence[Line]) -> list[str]:
 
 def site_page(record: SiteRecord) -> str:
     """Return the runs that wait for the owner, the other open ones, and the last that have ended."""
-    runs, name = record.runs(), escape(record.folder.absolute().name)
-    states, ended = Counter(each.state for each in runs), [each for each in runs[::-1] if not each.is_open]
+    runs = record.runs()
+    name = escape(record.folder.absolute().name)
+    states = Counter(each.state for each in runs)
+    ended = [each for each in runs[::-1] if not each.is_open]
     numbers = {
         "waiting for you": states["waiting"],
         "running": states["running"],

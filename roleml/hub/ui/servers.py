@@ -109,7 +109,8 @@ class HubPageServer(_Server):
     def answer(self, request: _Handler, id: str, page: str) -> None:
         if page == "approve" or not id.isdecimal():
             raise CommandError("not found")
-        client, number = self.client, int(id)
+        client = self.client
+        number = int(id)
         if page == "stop" and request.command == "POST":
             client.stop_run(number)
             request.send(303, io.BytesIO(), {"Location": "./"})
@@ -127,7 +128,8 @@ class HubPageServer(_Server):
 
     def run_page(self, number: int) -> str:
         """Return the report of a run, below its state and its buttons."""
-        view, folder = self.client.view(number), Path(self._folder.name, f"run {number}")
+        view = self.client.view(number)
+        folder = Path(self._folder.name, f"run {number}")
         is_open = view.state in OPEN
         live = is_open or bool(view.waiting)
         with self._lock, locked(folder) if is_open else nullcontext():  # the lock marks the copy as running

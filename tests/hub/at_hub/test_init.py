@@ -15,7 +15,7 @@ import pika.exceptions
 import pytest
 
 from roleml.cli.main import main, parser
-from roleml.hub.at_hub import program as standing
+from roleml.hub.at_site import program as standing
 from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import Assignment
 from roleml.hub.execution.network import Network
@@ -60,7 +60,7 @@ def users(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def url_of_device(monkeypatch: pytest.MonkeyPatch, file: str) -> BrokerURL:
-    monkeypatch.setattr(standing, "_stand_by", stand_by := Mock())
+    monkeypatch.setattr(standing, "stand_by", stand_by := Mock())
     standing.run_device(Path(file))
     name, url, *_ = stand_by.call_args.args
     return BrokerURL.parse(url, name)

@@ -12,9 +12,10 @@ from unittest.mock import Mock
 import pytest
 
 from roleml.cli.main import main
-from roleml.hub.at_hub import program as standing
+from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.store import Folder, State, Store
+from roleml.hub.at_site import program as standing
 from roleml.hub.at_site.device import Device
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import user_login
@@ -23,7 +24,6 @@ from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import Study, Submission, _encoded
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.budget import Charge, Ledger
-from roleml.hub.site_rules.keyring import KeyDirectory
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_device_keys, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.usage import CommandError

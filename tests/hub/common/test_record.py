@@ -13,9 +13,9 @@ import pytest
 from roleml.cli.main import main
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.budget import Charge, Ledger
-from roleml.hub.site_rules.proposal import Use
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.servers import OwnerPageServer
 from tests.hub.test_commands import ask

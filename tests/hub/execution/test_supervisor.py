@@ -17,10 +17,10 @@ import pytest
 from roleml.hosting.foreground import NO_BROKER
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
 from roleml.hub.execution.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
-from roleml.hub.site_rules.proposal import Use
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError

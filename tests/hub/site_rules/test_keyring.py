@@ -12,8 +12,9 @@ from typing import Any
 
 import pytest
 
+from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.common.messages import CheckIn
-from roleml.hub.site_rules.keyring import KeyDirectory, Keyring, fingerprint
+from roleml.hub.site_rules.keyring import Keyring, fingerprint
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.library.secure.identity import read_identity, read_public
 from roleml.shared.usage import CommandError

@@ -18,10 +18,10 @@ from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import Assignment, Orders, from_mapping
+from roleml.hub.common.site_use import Use
 from roleml.hub.execution import process
 from roleml.hub.site_rules.enforcement import describe_rules, require_honoured
 from roleml.hub.site_rules.policy import refusal_reason, use_of
-from roleml.hub.site_rules.proposal import Use
 from roleml.hub.site_rules.rules import SAFE_RULES, Budget, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library.analytics.search import blurred

@@ -15,7 +15,8 @@ from unittest.mock import Mock
 import pytest
 
 from roleml.core.builders.errors import ConfigError
-from roleml.hub.at_hub import program as standing
+from roleml.hub.at_hub import program as hub_program
+from roleml.hub.at_site import program as standing
 from roleml.hub.common.messages import Activity, from_mapping
 from roleml.hub.execution import activity
 from roleml.hub.execution.activity import Reporter
@@ -28,7 +29,8 @@ URL = "amqp://north@127.0.0.1:1"
 
 @pytest.fixture
 def stood_by(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    monkeypatch.setattr(standing, "_stand_by", stand_by := Mock())
+    monkeypatch.setattr(standing, "stand_by", stand_by := Mock())
+    monkeypatch.setattr(hub_program, "stand_by", stand_by)
     return stand_by
 
 
@@ -88,7 +90,7 @@ def test_a_device_cannot_have_the_name_of_a_part_of_the_hub(stood_by: Mock) -> N
 
 
 def test_the_hub_is_a_machine_with_the_limits_of_its_file(stood_by: Mock) -> None:
-    standing.run_hub(None, broker=URL, max_runs=7, users=["alice"])
+    hub_program.run_hub(None, broker=URL, max_runs=7, users=["alice"])
     name, _, settings, *_ = stood_by.call_args.args
     assert (name, settings()) == ("hub", DeviceSettings(URL, max_runs=7, name="hub"))
 

@@ -1,0 +1,74 @@
+"""The hub's list of the sites' public signing keys, which it passes on to all sites."""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.messages import CheckIn, from_mapping
+from roleml.hub.site_rules.keyring import KEY_LINE, fingerprint
+from roleml.hub.site_rules.settings import HubSettings
+from roleml.shared.replacing import replace_text
+
+logger = logging.getLogger("roleml.hub")
+
+
+class KeyDirectory:
+    """The hub's file with the last public key of each device. Thread-safe."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._lock = threading.Lock()
+        self._keys: dict[str, str] | None = None
+        #: the last offer with its fingerprint, and the settings for which it was made
+        self._offer: tuple[dict[str, str], str, HubSettings] | None = None
+
+    def load(self) -> None:
+        """Read the file. Raises CommandError if it has a later format, as the other methods do."""
+        with self._lock:
+            self._load_keys()
+
+    def record(self, name: str, key: str) -> bool:
+        """Keep the key that a device has named, and return true if it is new."""
+        with self._lock:
+            keys = self._load_keys()
+            if not KEY_LINE.fullmatch(f"{name}:{key}") or keys.get(name) == key:
+                return False
+            logger.info("%s has %s", name, "another signing key" if name in keys else "a signing key")
+            keys[name] = key
+            self._offer = None
+            try:
+                replace_text(self._file, json.dumps(keys, indent=1))
+            except OSError as error:  # each device names its key again
+                logger.warning("the public keys cannot be stored: %s", error)
+            return True
+
+    def news_for(self, told: CheckIn, settings: HubSettings) -> dict[str, str] | None:
+        """Return the public keys of all admitted devices, for the device that has sent a check-in.
+
+        Return None if that device has already seen them, or has no signing key.
+        """
+        if not told.key:
+            return None
+        with self._lock:
+            if self._offer is None or self._offer[2] is not settings:
+                keys = {name: key for name, key in self._load_keys().items() if settings.is_device(name)}
+                self._offer = keys, fingerprint(keys), settings
+            if told.keys_seen == self._offer[1]:
+                return None
+            return self._offer[0]
+
+    def _load_keys(self) -> dict[str, str]:
+        if self._keys is None:
+            try:
+                stored = from_mapping(dict[str, Any], json.loads(self._file.read_bytes()))
+                if not KEY_LINE.fullmatch(f"format:{stored.get('format')}"):  # a device may have that name
+                    stored = checked_content(stored, self._file)
+                self._keys = from_mapping(dict[str, str], stored)
+            except (OSError, ValueError, TypeError):  # each device names its key again
+                self._keys = {}
+        return self._keys

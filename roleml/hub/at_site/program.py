@@ -1,0 +1,200 @@
+"""The program `roleml join`, which stands by for runs. The hub's program builds on it."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Generic, TypeVar
+
+from roleml.core.actor.actor import BaseActor
+from roleml.core.builders.errors import ConfigError
+from roleml.core.context import ActorProfile, Context
+from roleml.core.logs import configure_logging
+from roleml.hosting.foreground import FAILED, run_gracefully, start
+from roleml.hosting.launch import chosen_broker
+from roleml.hosting.ready_file import prepare_ready_file, present_while
+from roleml.hub.at_site.device import Device
+from roleml.hub.common.login import login
+from roleml.hub.common.messages import HUB, HUB_ROLE
+from roleml.hub.common.signatures import require_cryptography
+from roleml.hub.common.submission import RESERVED
+from roleml.hub.execution.supervisor import Supervisor
+from roleml.hub.site_rules.enforcement import describe_rules
+from roleml.hub.site_rules.keyring import Keyring
+from roleml.hub.site_rules.settings import DeviceSettings, Settings, read_settings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin import sync_connection
+from roleml.messaging.rabbitmq.errors import may_pass
+from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.shared.interruptions import StopSignals
+from roleml.shared.system_errors import require_writable
+from roleml.shared.usage import CommandError
+from roleml.shared.yaml_files import load_yaml
+
+logger = logging.getLogger("roleml.hub")
+
+S = TypeVar("S", bound=Settings)
+TEND_S = 0.25
+#: The pauses between attempts to reach a broker that is not up yet.
+FIRST_PAUSE_S = 0.25
+LONGEST_PAUSE_S = 5.0
+#: An editor may remove or empty a file for this long while it saves.
+SAVING_S = 1.0
+_EMPTY = "it has no keys; to use all defaults, write {}"
+
+
+class ReloadingSettings(Generic[S]):
+    """Settings that follow their file. While it is invalid, the earlier ones stay, with a `fault`.
+
+    The owner may have meant to withdraw a permission, so a machine with a fault does not work.
+    """
+
+    def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
+        self._file = file
+        self._read: Callable[[], S] = lambda: read_settings(cls, file, **given)
+        self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
+        self._settings = self._read()
+        self._lock = threading.Lock()
+        #: the error in the file, and the time at which it was first seen to be missing or without text
+        self._error = ""
+        self._gone_s = math.inf
+
+    def __call__(self) -> S:
+        if self._file is None:
+            return self._settings
+        with self._lock:
+            before = self._error, self._changed
+            try:
+                self._reload_if_changed(self._file)
+            except (OSError, CommandError, ConfigError) as error:
+                self._error = str(error)
+            fault = self._error
+            is_news = (self._error, self._changed) != before
+        if is_news and fault:
+            logger.warning("pausing until %s is valid: %s", self._file, fault)
+        elif is_news:
+            logger.info("read %s again", self._file)
+        return self._settings
+
+    def fault(self) -> str:
+        """Return the reason for a pause, or an empty text. Others read it, so it quotes nothing."""
+        self()
+        return "its file of settings is invalid" if self._error else ""
+
+    def _reload_if_changed(self, file: Path) -> None:
+        stat = file.stat() if file.exists() else None
+        if stat and stat.st_mtime_ns == self._changed and not self._error:
+            self._gone_s = math.inf
+        elif stat and stat.st_size:
+            self._changed = stat.st_mtime_ns
+            self._gone_s = math.inf
+            settings = self._read()
+            if load_yaml(file) is None:
+                raise CommandError(_EMPTY)
+            self._settings = settings
+            self._error = ""
+        else:
+            self._gone_s = min(self._gone_s, time.monotonic())
+            if time.monotonic() - self._gone_s >= SAVING_S:
+                raise CommandError(_EMPTY if stat else "it does not exist")
+
+
+def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
+    """Stand by until a signal, and return the exit code. ``given`` has keys of `DeviceSettings`."""
+    current = ReloadingSettings(DeviceSettings, file, given)
+    name, url = machine_login(current(), given.get("broker"), current().name)
+    if name in RESERVED:
+        raise CommandError(f"a device cannot be named {name}; choose another name with --name")
+    return stand_by(
+        name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault
+    )
+
+
+def machine_login(settings: Settings, broker: str | None, name: str | None) -> tuple[str, str]:
+    """Return a machine's name and broker URL. The argument `broker` replaces that of the settings.
+
+    ROLEML_BROKER does not replace a broker that comes with its password.
+    """
+    url = chosen_broker(broker or (settings.password and settings.broker), settings.broker or "")
+    return login(url, name, password=settings.password, authority=settings.authority)
+
+
+def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:
+    """Return when the broker accepts the login. Raises MsgConnectionError if it refuses, or is too late."""
+    said = ""
+    pause_s = FIRST_PAUSE_S
+    end_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+    while True:
+        try:
+            sync_connection.connect(url, "login").close()
+        except MsgConnectionError as error:
+            if not may_pass(error) or time.monotonic() >= end_s:
+                raise
+            if str(error) != said:
+                said = str(error)
+                logger.warning("waiting for the broker: %s", said)
+        else:
+            return
+        pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+        time.sleep(pause_s)
+
+
+def stand_by(
+    name: str,
+    url: str,
+    settings: Callable[[], DeviceSettings],
+    ready_file: Path | None,
+    add_roles: Callable[[BaseActor, Path], object],
+    fault: Callable[[], str],
+) -> int:
+    """Connect as the machine `name`, and supervise its runs until a signal. Return the exit code.
+
+    `add_roles` gets the actor and the machine's folder before the start. `fault` returns a text while the
+    file of settings is invalid, and the machine then pauses.
+    """
+    folder = Path(settings().folder or f"roleml-{name}").absolute()
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if settings().trusts:
+        require_cryptography()
+    if ready_file is not None:
+        prepare_ready_file(ready_file)
+    configure_logging(name)
+    record = None if name == HUB else SiteRecord(folder)
+    parts = Supervisor(name, url, folder, settings, fault, record=record)
+    failed = threading.Event()
+    parts.require_known_formats()
+    keys = Keyring()
+    keys.open(settings())
+    if name != HUB:
+        for line in describe_rules(settings()):
+            logger.info("%s", line)
+    if not parts.paused():
+        require_writable(folder)
+        if record is not None:
+            record.file.touch()  # the owner's commands find the device by it
+
+    def connect() -> BaseActor:
+        """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
+        _wait_for_broker(BrokerURL.parse(url, name), settings().wait_for_broker_s)
+        context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
+        return BaseActor(context, broker=url, log_remote=False)
+
+    def serve(actor: BaseActor, signals: StopSignals) -> None:
+        add_roles(actor, folder)
+        actor.add_role("device", Device(settings, parts, keys=keys, record=record))
+        actor.when_returned(lambda *_: failed.set())
+        start(actor, signals)
+        try:
+            with present_while(actor.is_connected, ready_file):
+                while not failed.wait(TEND_S):
+                    parts.tend()
+        finally:
+            parts.close()
+
+    return run_gracefully(connect, serve) or FAILED
