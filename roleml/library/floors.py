@@ -31,7 +31,7 @@ class Floors:
     least_rows: int = 1
     #: the number of rows that a search for values cannot tell apart
     blur: int = 1
-    #: a `path`, with the columns that `only` and `never` may be read in the files below it
+    #: a `path`, with the lists of columns `only`, `never` and `group_only` for the files below it
     columns: list[dict[str, Any]] = field(default_factory=list)
     #: the steps without which no update is sent
     steps: list[Any] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""The end dates of X.509 certificates (RFC 5280, section 4.1). `ssl` does not tell them for a file."""
+"""The end dates and key usage of X.509 certificates (RFC 5280, 4.1). `ssl` does not tell them for a file."""
 
 from __future__ import annotations
 
@@ -10,6 +10,9 @@ from typing import NamedTuple
 
 _PEM = re.compile(rb"-----BEGIN (?:TRUSTED )?CERTIFICATE-----([^-]*)-----END")
 _VERSION, _UTC_TIME = 0xA0, 0x17
+_EXTENSIONS = 0xA3
+#: the encoded object identifier 2.5.29.15
+_KEY_USAGE = b"\x55\x1d\x0f"
 
 
 class Certificate(NamedTuple):
@@ -18,6 +21,7 @@ class Certificate(NamedTuple):
     subject: bytes
     issuer: bytes
     ends_at: float
+    has_key_usage: bool = False
 
     @staticmethod
     def of(der: bytes) -> Certificate:
@@ -28,21 +32,38 @@ class Certificate(NamedTuple):
         _, (tag, end) = _values(validity)
         century = "" if tag != _UTC_TIME else "20" if end < b"50" else "19"
         date = datetime.strptime(century + end.decode(), "%Y%m%d%H%M%SZ").replace(tzinfo=timezone.utc)
-        return Certificate(subject, issuer, date.timestamp())
+        return Certificate(subject, issuer, date.timestamp(), _KEY_USAGE in _extension_ids(signed))
 
 
 def certificates_in(file: str | None) -> list[Certificate]:
     """Return the certificates in a PEM file, or none if it cannot be read. A connection reports that."""
     try:
-        found = _PEM.findall(Path(file).read_bytes()) if file else []
-        return [Certificate.of(base64.b64decode(each)) for each in found]
+        return parse_certificates(Path(file).read_bytes()) if file else []
     except (OSError, ValueError):
+        return []
+
+
+def parse_certificates(pem: bytes) -> list[Certificate]:
+    """Return the certificates in a PEM text, or none if it is damaged."""
+    try:
+        return [Certificate.of(base64.b64decode(each)) for each in _PEM.findall(pem)]
+    except ValueError:
         return []
 
 
 def first_end(file: str | None) -> float | None:
     """Return the end of the chain of certificates in a PEM file, or None if it is unknown."""
     return min((each.ends_at for each in certificates_in(file)), default=None)
+
+
+def _extension_ids(signed: bytes) -> list[bytes]:
+    """Return the object identifier of each extension in the signed part of a certificate."""
+    identifiers = []
+    for _, extensions in _values(dict(_values(signed)).get(_EXTENSIONS, b"")):
+        for _, extension in _values(extensions):
+            (_, identifier), *_ = _values(extension)
+            identifiers.append(identifier)
+    return identifiers
 
 
 def _values(der: bytes) -> list[tuple[int, bytes]]:

@@ -60,4 +60,4 @@ def administering(url: str) -> Iterator[ManagementAPI]:
 def apply(url: str, definitions: dict[str, Any]) -> None:
     """Add definitions to a broker, and replace existing ones. Raises the same errors as `administering`."""
     with administering(url) as api:
-        api.post("definitions", body=definitions)
+        api.import_definitions(definitions)

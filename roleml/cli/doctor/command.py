@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import asdict
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.launch import add_management, broker_url, rabbitmq_chosen
@@ -25,7 +27,9 @@ DESCRIPTION = """\
 Check a RabbitMQ broker. The command tests what actors need: connection, permissions, and messages of all
 sizes. The broker's management plugin also shows alarms, queues without a consumer, and actors with different
 versions of RoleML. The actors report missing roles, slow handlers, their clocks and their certificates. Each
-finding says how to fix it. Nothing remains on the broker."""
+finding says how to fix it. Nothing remains on the broker.
+
+With an invitation, check the whole path to its hub: the file, the proxy, TLS, the login, and the hub."""
 
 EXIT_CODES = """\
 exit codes: 0 no errors (there may be warnings); 1 errors, or warnings with --strict; 2 usage error;
@@ -43,8 +47,12 @@ def register(commands: Any) -> None:
         "doctor", help="check a broker for problems", description=DESCRIPTION, epilog=EXIT_CODES
     )
     add = parser.add_argument
+    add("invitation", metavar="INVITATION", type=Path, nargs="?", help="the file of a device, user or hub")
     add(
-        "--broker", metavar="URL", type=broker_url, help="amqp://user:password@host/vhost; else ROLEML_BROKER"
+        "--broker",
+        metavar="URL",
+        type=_url_or_file,
+        help="amqp://user:password@host/vhost; else ROLEML_BROKER",
     )
     add_management(parser)
     add("--actor", metavar="NAME", help="also check whether an actor with this name can connect")
@@ -55,10 +63,10 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Examine the broker, print the findings, and return the exit code."""
-    broker = rabbitmq_chosen(arguments.broker, arguments.actor or "")
+    findings = _choose_checks(arguments)
     try:
         found = []
-        for finding in _examine(broker, arguments):
+        for finding in findings:
             found.append(finding)
             if not arguments.json:
                 _show(finding)
@@ -72,6 +80,23 @@ def run(arguments: argparse.Namespace) -> int:
         return NO_BROKER
     bad = {"error", "warning"} if arguments.strict else {"error"}
     return 1 if any(finding.level in bad for finding in found) else 0
+
+
+def _url_or_file(text: str) -> str | Path:
+    """Parse `--broker`, which takes an invitation too, as it does in the commands for a hub."""
+    return Path(text) if os.path.isfile(text) else broker_url(text)
+
+
+def _choose_checks(arguments: argparse.Namespace) -> Iterator[Finding]:
+    """Return the findings about the invitation, if there is one, and otherwise those about the broker."""
+    target = arguments.invitation or arguments.broker
+    if not isinstance(target, Path):
+        return _examine(rabbitmq_chosen(target, arguments.actor or ""), arguments)
+    if (arguments.invitation and arguments.broker) or arguments.actor or arguments.management:
+        raise CommandError("an invitation has the whole login; remove --broker, --actor and --management")
+    from roleml.cli.doctor.invitation import examine_invitation
+
+    return examine_invitation(target)
 
 
 def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Finding]:

@@ -80,6 +80,7 @@ def run(arguments: argparse.Namespace) -> int:
     )
     from roleml.hub.common.messages import HUB
     from roleml.messaging.rabbitmq.admin.sync_connection import connect
+    from roleml.messaging.rabbitmq.admin.tls import key_usage_warning
 
     folder = arguments.folder
     file = arguments.folder / "hub.yaml"
@@ -88,13 +89,21 @@ def run(arguments: argparse.Namespace) -> int:
     require_known_invitations(folder)
     broker, api = _administrator_login(arguments)
     authority = _authority_entry(broker)
+    warning = key_usage_warning(broker)
+    if warning:
+        print(f"warning: {warning}", file=sys.stderr)
     passwords = _provision(api, broker.vhost, names, folder)
     connect(replace(broker, user=f"{broker.vhost}.{HUB}", given_password=passwords[HUB]), "login").close()
 
     def login(name: str) -> dict[str, str]:
         return {"broker": _invitation_url(broker, name), "password": passwords[name], **authority}
 
-    write_hub_file(file, {**names, **({} if file.exists() else {"folder": f"roleml-{HUB}"}), **login(HUB)})
+    hub_keys: dict[str, Any] = dict(names)
+    if not file.exists():
+        hub_keys["folder"] = f"roleml-{HUB}"
+    if broker.proxy is not None:  # the hub runs on this machine, and each site has its own network
+        hub_keys["proxy"] = broker.options["proxy"]
+    write_hub_file(file, hub_keys | login(HUB))
     steps = [("on this machine", f"roleml hub {shlex.quote(str(file))}")]
     for name in dict.fromkeys(arguments.devices):
         written = invite_device(folder, name, login(name), names["devices"], changes)
@@ -212,7 +221,7 @@ def _provision(api: ManagementAPI, vhost: str, names: dict[str, list[str]], fold
         )
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_passwords(file, known | {provision.user_of(name): each for name, each in passwords.items()})
-    api.post("definitions", body=provision.definitions())
+    api.import_definitions(provision.definitions())
     return passwords
 
 

@@ -8,7 +8,7 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
@@ -100,9 +100,11 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
     if not settings.password:
         options["broker"] = options["broker"] or os.environ.get(BROKER_VARIABLE)
     url = options["broker"] or settings.broker or ""
-    login(url, getattr(settings, "name", command), password=settings.password)
+    login(url, getattr(settings, "name", command), password=settings.password, proxy=settings.proxy)
     in_environment = "ROLEML_BROKER_PASSWORD" in os.environ and not settings.password
-    if urlsplit(options["broker"] or "").password or (in_environment and "password_file=" not in url):
+    in_unit = urlsplit(options["broker"] or "")
+    has_proxy_login = "@" in dict(parse_qsl(in_unit.query)).get("proxy", "")
+    if in_unit.password or has_proxy_login or (in_environment and "password_file=" not in url):
         raise CommandError(
             "everybody can read a unit, so it gets no password; write 'broker' and 'password' into FILE"
         )

@@ -122,7 +122,7 @@ def machine_login(settings: Settings, broker: str | None, name: str | None) -> t
     ROLEML_BROKER does not replace a broker that comes with its password.
     """
     url = chosen_broker(broker or (settings.password and settings.broker), settings.broker or "")
-    return login(url, name, password=settings.password, authority=settings.authority)
+    return login(url, name, password=settings.password, authority=settings.authority, proxy=settings.proxy)
 
 
 def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:

@@ -21,13 +21,18 @@ _FILES = re.compile("(?<=[?&])(password_file|cafile|certfile|keyfile)=([^&]+)")
 
 
 def login(
-    broker: str | None, name: str | None = None, *, password: str | None = None, authority: str | None = None
+    broker: str | None,
+    name: str | None = None,
+    *,
+    password: str | None = None,
+    authority: str | None = None,
+    proxy: str | None = None,
 ) -> tuple[str, str]:
     """Return the name to act under, and a URL that works in any working directory.
 
     By default, the name is the user of the URL. In ``amqps://north@host/study``, that user stands for
     ``study.north``, as `roleml broker provision` names it. ``{host}`` in a name is the machine's name.
-    ``password`` and ``authority`` are those of `Settings`, for a URL without its own.
+    ``password``, ``authority`` and ``proxy`` are those of `Settings`, for a URL without its own.
 
     Raises:
         CommandError: the URL or the name is missing or wrong.
@@ -38,6 +43,8 @@ def login(
     url = _FILES.sub(lambda found: f"{found[1]}={quote(os.path.abspath(unquote(found[2])), '/{}')}", url)
     if authority and "cafile=" not in url:
         url = with_option(url, "cadata", authority)
+    if proxy and not re.search("[?&]proxy=", url):
+        url = with_option(url, "proxy", proxy)
     try:
         check_url(url)
         parts = urlsplit(url)
@@ -58,18 +65,23 @@ def login(
 
 
 def user_login(broker: str | None, name: str | None = None) -> tuple[str, str]:
-    """Do the same as `login`, but ``broker`` may be the path of an invitation, by default `INVITATION`."""
+    """Return a user's name and broker URL, as `login` does.
+
+    ``broker`` is a URL or the path of an invitation. By default, the variable `INVITATION` has that path.
+    """
     broker = broker or os.environ.get(INVITATION)
     if not broker or "://" in broker or ("@" in broker and not os.path.isfile(broker)):  # a wrong URL
         return login(broker, name)
-    with reading(file := Path(broker).expanduser()):
+    file = Path(broker).expanduser()
+    with reading(file):
         document = checked_content(load_yaml(file), file)
-    url, password, authority = map(
-        (document if isinstance(document, dict) else {}).get, ("broker", "password", "authority")
-    )
-    if not (isinstance(url, str) and isinstance(password, str | None) and isinstance(authority, str | None)):
+    if not isinstance(document, dict):
+        document = {}
+    url = document.get("broker")
+    details = {key: document.get(key) for key in ("password", "authority", "proxy")}
+    if not isinstance(url, str) or not all(isinstance(each, str | None) for each in details.values()):
         raise CommandError(f"{file} is not an invitation; name a file that 'roleml hub init' has written")
-    return login(url, name, password=password, authority=authority)
+    return login(url, name, **details)
 
 
 def with_option(url: str, name: str, value: str) -> str:

@@ -28,6 +28,7 @@ from roleml.hub.common.login import with_host
 from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
 from roleml.library.secure import KEYS
+from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
@@ -120,6 +121,10 @@ class Settings:
     authority: Annotated[
         str | None, Field(_CERTIFICATE, "the certificate that has signed that of the broker, as PEM text")
     ] = field(default=None, kw_only=True)
+    proxy: Annotated[
+        str | None,
+        Field(Name("a proxy", Proxy.parse), "the HTTP proxy that leads to the broker, as http://host:port"),
+    ] = field(default=None, kw_only=True, repr=False)
 
     def is_free(self, moment: datetime.datetime) -> bool:
         """Return True if the key `hours` lets the machine work at this local time."""

@@ -27,6 +27,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import OWN_ERROR, explain, own_error
 from roleml.messaging.rabbitmq.loop import Loop
 from roleml.messaging.rabbitmq.properties import Properties
+from roleml.messaging.rabbitmq.proxy import through_proxy
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.deadline import Deadline, StopDeadline
 
@@ -292,7 +293,7 @@ class Connection:
                 on_open_callback=self._opened,
                 on_open_error_callback=self._not_opened,
                 on_close_callback=self._closed,
-                custom_ioloop=loop,
+                custom_ioloop=through_proxy(loop, self._url.proxy),
             )
         except OSError:
             loop.close()

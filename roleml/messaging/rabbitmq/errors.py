@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 import traceback
@@ -11,6 +12,7 @@ import pika.exceptions
 from pika.adapters.utils.connection_workflow import AMQPConnectorException
 
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.proxy import ProxyError
 from roleml.messaging.rabbitmq.url import ESCAPES, BrokerURL
 
 #: The errors of pika and the system for a connection that cannot be opened. An unknown host and a refused
@@ -69,6 +71,8 @@ def login_refused(error: BaseException) -> bool:
 def may_pass(error: BaseException) -> bool:
     """Return true if a connection has failed as it does while the broker or the network is starting."""
     causes = list(_causes(error))
+    if any(isinstance(cause, ProxyError) and cause.is_refusal for cause in causes):
+        return False
     refusals = (pika.exceptions.ProbableAuthenticationError, pika.exceptions.ProbableAccessDeniedError)
     if any(isinstance(cause, pika.exceptions.StreamLostError | ssl.SSLEOFError) for cause in causes):
         return True
@@ -148,7 +152,18 @@ def _reason(url: BrokerURL, error: BaseException) -> str:
     if type(error) is ValueError:  # an error in the URL, which already says what to do
         return str(error)
     *_, innermost = _causes(error)
-    return f"{str(innermost) or type(innermost).__name__}; {_advice(url, error)}"
+    return f"{str(innermost) or type(innermost).__name__}; {_advice(url, error)}{_proxy_hint(url, error)}"
+
+
+def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
+    """Suggest the setting `proxy` if a direct connection has failed, and the environment names a proxy."""
+    has_variable = os.environ.get("https_proxy") or os.environ.get("HTTPS_PROXY")  # noqa: SIM112
+    if url.proxy is not None or url.scheme != "amqps" or not has_variable or not may_pass(error):
+        return ""
+    return (
+        ". RoleML does not use https_proxy by itself. If this network needs that proxy, add 'proxy: URL' to "
+        "your invitation, or proxy=URL to the broker URL"
+    )
 
 
 def _advice(url: BrokerURL, error: BaseException) -> str:
@@ -164,6 +179,8 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
     if "ProbableAccessDeniedError" in kinds:
         return f"the vhost {url.vhost!r} does not exist, or refuses user {url.user!r}, or further connections"
     for cause in causes:
+        if isinstance(cause, ProxyError):
+            return cause.advice
         if isinstance(cause, ssl.SSLCertVerificationError):
             if cause.verify_code in _HOSTNAME_MISMATCH:
                 return (
@@ -178,6 +195,12 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
         return "enable this kind of login at the broker: certificates need rabbitmq_auth_mechanism_ssl"
     if "Too many open files" in said:
         return "this process has no free file descriptors: raise the limit with `ulimit -n`"
+    if url.proxy is not None and kinds & {
+        "gaierror",
+        "AMQPConnectorSocketConnectError",
+        "ConnectionRefusedError",
+    }:
+        return f"check that the proxy {url.proxy} is running, and that it can reach the broker"
     if "gaierror" in kinds:
         return "this host name is unknown"
     # pika passes on some of them only as text

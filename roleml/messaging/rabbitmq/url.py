@@ -17,6 +17,7 @@ import pika.credentials
 import roleml
 from roleml.messaging.observers import owner_of
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.shared.build import build_id
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.text_files import read_text
@@ -25,7 +26,7 @@ from roleml.shared.text_files import read_text
 HEARTBEAT_S = 8
 CONNECT_TIMEOUT_S = 10.0
 
-_OPTIONS = "heartbeat cafile cadata certfile keyfile password_file server_name identity label".split()
+_OPTIONS = "heartbeat cafile cadata certfile keyfile password_file server_name identity label proxy".split()
 ESCAPES = (
     "in a user name or password, write '#' as %23, '/' as %2F, '?' as %3F, '@' as %40, '[' as %5B "
     "and '{' as %7B"
@@ -52,6 +53,7 @@ class BrokerURL:
     - ``cafile``, ``certfile``, ``keyfile`` and ``server_name`` for TLS. With a ``certfile`` and without a
       password, the certificate is the login. Its common name must be the user, by default that of the actor;
     - ``cadata``: the text of a ``cafile``, quoted;
+    - ``proxy``: the URL of an HTTP proxy through which to reach the broker, quoted. It needs ``amqps``;
     - ``identity``: see :meth:`identity_of`;
     - ``label``: a text that the management pages show for each connection and queue.
 
@@ -114,6 +116,10 @@ class BrokerURL:
             ambiguous="@" in parts.path,
         )
         _ = parsed.password  # raises for a file that cannot be used
+        if parsed.proxy is not None and parsed.scheme != "amqps":
+            raise ValueError(
+                "without TLS, the 'proxy' could read the password and all messages; use amqps://"
+            )
         return parsed
 
     @staticmethod
@@ -148,6 +154,13 @@ class BrokerURL:
     def on_cluster(self) -> bool:
         """True if the broker has several nodes."""
         return len(self.hosts) > 1
+
+    @property
+    def proxy(self) -> Proxy | None:
+        """The HTTP proxy for all connections, or None if they are direct."""
+        if "proxy" not in self.options:
+            return None
+        return Proxy.parse(self.options["proxy"])
 
     @property
     def password(self) -> str:

@@ -15,6 +15,7 @@ function replace(part, html) {
 }
 
 function isSelected(part) {
+  if (part.contains(document.activeElement?.form ?? null)) return true; // somebody is typing a filter
   const selection = getSelection();
   return !selection.isCollapsed && selection.containsNode(part, true);
 }

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from roleml.library.data.options import ReadOptions
+from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Piece
 from roleml.library.data.strings import key_of
 from roleml.library.data.tables.formats import grid_of
@@ -38,17 +38,47 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
         )
     rules = site.columns_of(piece.content)
     if rules:
-        grid = _select_columns(grid, _permitted_indices(grid.names, rules))
+        _require_only_grouping(options, rules)
+        grid = _select_columns(grid, _permitted_indices(grid.names, rules, options.group))
     if site.active or (options.header, options.delimiter, options.encoding) == (None, None, None):
         headings.update(grid.names)
     return grid
 
 
-def _permitted_indices(names: Sequence[str], rules: Sequence[Mapping[str, Any]]) -> list[int]:
+def _require_only_grouping(options: ReadOptions, rules: Sequence[Mapping[str, Any]]) -> None:
+    """Raise ValueError if a rule allows the column `options.group` for nothing else, but an option names it."""
+    group_only = {key_of(name) for rule in rules for name in rule.get("group_only", ())}
+    if options.group is None or key_of(options.group) not in group_only:
+        return
+    schema = options.schema or {}
+    renamed = options.rename or {}
+    named = [each["name"] for each in schema.get("inputs", ())]
+    named += [*(options.types or {}), *renamed]
+    named += [new for new in renamed.values() if not isinstance(new, Mapping)]
+    named += listed(schema.get("target"))
+    for value in (
+        options.target,
+        options.by,
+        options.time_column,
+        options.columns,
+        options.text,
+        options.files,
+    ):
+        named += listed(value)
+    if key_of(options.group) in map(key_of, named):
+        raise ValueError(
+            "its rule 'columns' has the column of 'group' under 'group_only'; remove it from all other options"
+        )
+
+
+def _permitted_indices(
+    names: Sequence[str], rules: Sequence[Mapping[str, Any]], group: str | None
+) -> list[int]:
     """Return the indices of the column `names` that all rules allow.
 
-    Each rule has an allow list `only`, or None, and a deny list `never`. Raise ValueError if no column is
-    left, or if a rule without `only` forbids an unknown column.
+    Each rule has an allow list `only`, or None, and a deny list `never`. A column in its list `group_only`
+    is only kept if it is the run's `group`. Raise ValueError if no column is left, or if a rule without
+    `only` restricts an unknown column.
     """
     keys = list(map(key_of, names))
     # a repeated name has got its position: see `unique_names`
@@ -56,13 +86,22 @@ def _permitted_indices(names: Sequence[str], rules: Sequence[Mapping[str, Any]])
     kept = set(range(len(keys)))
     for rule in rules:
         never = set(map(key_of, rule["never"]))
-        if never - {*keys, *stems} and rule["only"] is None:  # after a typo, the column would be readable
+        group_only = set(map(key_of, rule.get("group_only", ())))
+        restricted = never | group_only
+        if (
+            restricted - {*keys, *stems} and rule["only"] is None
+        ):  # after a typo, the column would be readable
             raise ValueError(
                 "its rule 'columns' forbids a column that the table does not have; its owner has to correct "
-                "'never', or list the others under 'only'"
+                "'never' or 'group_only', or list the others under 'only'"
             )
         only = set(keys if rule["only"] is None else map(key_of, rule["only"]))
-        kept = {at for at in kept if keys[at] in only and never.isdisjoint((keys[at], stems[at]))}
+        allowed = {at for at in kept if keys[at] in only and restricted.isdisjoint((keys[at], stems[at]))}
+        if group is not None and key_of(group) in group_only.intersection(keys):
+            at = keys.index(key_of(group))  # a second column of that name would become an input
+            if never.isdisjoint((keys[at], stems[at])):
+                allowed.add(at)
+        kept &= allowed
     if not kept:
         raise ValueError("its rule 'columns' allows no column of this table")
     return sorted(kept)

@@ -41,6 +41,7 @@ CODES = {
     "handlers": "RML-B017",
     "clock": "RML-B018",
     "certificate": "RML-B019",
+    "hub": "RML-B020",
 }
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import re
 import ssl
 import urllib.error
 import urllib.request
@@ -89,7 +90,10 @@ class ManagementAPI:
         api._bases = [f"{scheme}://{place}/api" for place in places]
         api._hides_host = broker.ambiguous
         api._opener = _opener(
-            through_proxy=False, tls=broker.tls(), server_name=broker.options.get("server_name")
+            through_proxy=False,
+            tls=broker.tls(),
+            server_name=broker.options.get("server_name"),
+            proxy=broker.options.get("proxy"),
         )
         return api
 
@@ -120,6 +124,18 @@ class ManagementAPI:
     def post(self, *path: str, body: Any) -> None:
         """Send data to a path. Raises the errors of `get`."""
         self._ask("POST", path, json.dumps(body).encode())
+
+    def import_definitions(self, definitions: Mapping[str, Any]) -> None:
+        """Add or replace users, vhosts and the like. Raises the errors of `get`.
+
+        An existing vhost that the definitions only name is left out, since it would lose its description and
+        its tags.
+        """
+        body = dict(definitions)
+        if body.get("vhosts"):
+            existing = [{"name": each["name"]} for each in self.get("definitions").get("vhosts", ())]
+            body["vhosts"] = [each for each in body["vhosts"] if each not in existing]
+        self.post("definitions", body=body)
 
     def delete(self, *path: str, **conditions: str) -> None:
         """Delete the object at a path, on conditions such as ``if-empty``. Raises the errors of `get`."""
@@ -181,7 +197,7 @@ class ManagementAPI:
                 return failed
             text = failed.decode(errors="replace")[:500]
             raise MsgConnectionError(
-                f"{target} refuses user {self._user!r}: {e.code} {text}{_advice(e.code)}"
+                f"{target} refuses user {self._user!r}: {e.code} {text}{_advice(e.code, text)}"
             ) from e
 
 
@@ -216,11 +232,17 @@ class _OwnAuthority(urllib.request.HTTPSHandler):
 
 
 def _opener(
-    *, through_proxy: bool, tls: ssl.SSLContext | None = None, server_name: str | None = None
+    *,
+    through_proxy: bool,
+    tls: ssl.SSLContext | None = None,
+    server_name: str | None = None,
+    proxy: str | None = None,
 ) -> urllib.request.OpenerDirector:
     """Return what sends requests. ``through_proxy`` means that of the environment, if there is one."""
     handlers: list[urllib.request.BaseHandler] = [_NoRedirects()]
-    if not through_proxy:
+    if proxy is not None:
+        handlers.append(urllib.request.ProxyHandler({"https": proxy}))
+    elif not through_proxy:
         handlers.append(urllib.request.ProxyHandler({}))
     if tls is not None:
         handlers.append(
@@ -229,7 +251,13 @@ def _opener(
     return urllib.request.build_opener(*handlers)
 
 
-def _advice(code: int) -> str:
+def _advice(code: int, reply: str) -> str:
+    # RabbitMQ has the status 401 both for a wrong password and for a missing tag.
+    if code == 401 and re.search(r"Not (management|administrator|monitor) user", reply):
+        return (
+            "; the login is right, but this user is not an administrator of the broker. Use one who is, or "
+            "run: rabbitmqctl set_user_tags USER administrator"
+        )
     if 300 <= code < 400:
         return "; it refers to another URL: name that one with --management"
     if code == 401:

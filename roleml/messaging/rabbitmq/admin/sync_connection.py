@@ -17,10 +17,12 @@ from typing import Any
 import pika
 import pika.channel
 import pika.exceptions
+from pika.adapters.select_connection import IOLoop
 from pika.spec import Basic
 
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import CONNECTION_ERRORS, explain, login_refused
+from roleml.messaging.rabbitmq.proxy import Proxy, through_proxy
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 #: Timeout for a small operation of a tool. After that, the broker counts as blocked.
@@ -39,7 +41,7 @@ def connect(url: BrokerURL, purpose: str) -> SyncConnection:
         parameters = url.parameters(host, {"connection_name": name})
         parameters.blocked_connection_timeout = BLOCKED_TIMEOUT_S
         try:
-            return SyncConnection(parameters)
+            return SyncConnection(parameters, url.proxy)
         except CONNECTION_ERRORS as e:
             errors.append(e)
     other = url.with_plain_user()
@@ -52,7 +54,7 @@ def connect(url: BrokerURL, purpose: str) -> SyncConnection:
 class SyncConnection:
     """A connection for one thread at a time. A background thread keeps it alive."""
 
-    def __init__(self, parameters: pika.ConnectionParameters) -> None:
+    def __init__(self, parameters: pika.ConnectionParameters, proxy: Proxy | None = None) -> None:
         """Connect. Raises the error of pika or the system."""
         #: the reason why the connection ended, if it has
         self.closed: BaseException | None = None
@@ -64,6 +66,7 @@ class SyncConnection:
             on_open_callback=self._answer.set_result,
             on_open_error_callback=self._end,
             on_close_callback=self._end,
+            custom_ioloop=through_proxy(IOLoop(), proxy),
         )
         self._thread = threading.Thread(target=self._serve, name="roleml-synchronous", daemon=True)
         self._thread.start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from roleml.messaging.rabbitmq.url import BrokerURL
-from roleml.shared.certificates import Certificate, certificates_in, first_end
+from roleml.shared.certificates import Certificate, certificates_in, first_end, parse_certificates
 
 TIMEOUT_S = 3.0
 
@@ -13,17 +13,17 @@ TIMEOUT_S = 3.0
 def certificate_ends(url: BrokerURL) -> dict[str, float]:
     """Return the ends of certificates in seconds since 1970, by holder: nodes, authority and user.
 
-    A node is left out if no connection to it can be opened. Its authority is only known from a ``cafile``.
+    A node is left out if no connection to it can be opened. Its authority is only known from the URL.
     """
     if url.scheme != "amqps":
         return {}
     nodes = {f"broker {host}:{port}": shown for host, port in url.hosts if (shown := _shown(url, host, port))}
     ends = {holder: shown.ends_at for holder, shown in nodes.items()}
-    if trusted := certificates_in(url.options.get("cafile")):
+    if trusted := _authorities(url):
         # The file may also have unrelated authorities, and an old certificate beside its successor.
         issuers = {shown.issuer for shown in nodes.values()}
         used = [each for each in trusted if each.subject in issuers] or trusted
-        ends[f"authority {url.options['cafile']}"] = max(each.ends_at for each in used)
+        ends[f"authority {url.options.get('cafile', 'of the broker')}"] = max(each.ends_at for each in used)
     if (own := first_end(url.options.get("certfile"))) is not None:
         ends[f"user {url.user}"] = own
     return ends
@@ -34,9 +34,32 @@ def _shown(url: BrokerURL, host: str, port: int) -> Certificate | None:
         context = url.tls()
         assert context is not None
         with (
-            socket.create_connection((host, port), TIMEOUT_S) as plain,
+            _open_socket(url, host, port) as plain,
             context.wrap_socket(plain, server_hostname=url.options.get("server_name", host)) as secure,
         ):
             return Certificate.of(secure.getpeercert(binary_form=True) or b"")
     except (OSError, ValueError):
         return None
+
+
+def _open_socket(url: BrokerURL, host: str, port: int) -> socket.socket:
+    if url.proxy is None:
+        return socket.create_connection((host, port), TIMEOUT_S)
+    return url.proxy.open_tunnel(host, port, TIMEOUT_S)
+
+
+def _authorities(url: BrokerURL) -> list[Certificate]:
+    """Return the certificates in the URL's options `cafile` and `cadata`."""
+    return certificates_in(url.options.get("cafile")) + parse_certificates(
+        url.options.get("cadata", "").encode()
+    )
+
+
+def key_usage_warning(url: BrokerURL) -> str:
+    """Return a warning with its remedy if an authority of the URL lacks the key usage, or an empty text."""
+    if all(each.has_key_usage for each in _authorities(url)):
+        return ""
+    return (
+        "a certificate authority has no key usage extension, so machines with Python 3.13 or later refuse "
+        "it; issue it again with 'keyUsage = critical, keyCertSign, cRLSign'"
+    )

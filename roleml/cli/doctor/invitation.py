@@ -1,0 +1,81 @@
+"""The checks of `roleml doctor INVITATION`: each step from this machine to the hub."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from roleml.core.role.exceptions import ChannelNotFoundError
+from roleml.hub.at_site.program import machine_login
+from roleml.hub.at_user.client import connect
+from roleml.hub.common.messages import HUB
+from roleml.hub.site_rules.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin.diagnostics import Finding, probe
+from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
+from roleml.messaging.rabbitmq.url import CONNECT_TIMEOUT_S, BrokerURL
+from roleml.monitoring.problems import problems
+from roleml.monitoring.survey import Survey
+from roleml.shared.usage import CommandError, reading
+from roleml.shared.yaml_files import load_yaml
+
+
+def examine_invitation(file: Path) -> Iterator[Finding]:
+    """Check the file, the proxy, TLS, the login, the permissions and the hub. A running device may stay on.
+
+    Raises:
+        CommandError, ConfigError: the file cannot be read, or a value in it is wrong.
+    """
+    name, url = _read_login(file)
+    broker = BrokerURL.parse(url, name)
+    yield Finding("ok", "file", f"{file} is valid, and has the login of {name}")
+    warning, _, remedy = key_usage_warning(broker).partition("; ")
+    if warning:
+        yield Finding("warning", "certificate", warning, remedy)
+    yield from _open_tunnels(broker)
+    at_broker = list(probe(broker))
+    yield from at_broker
+    if any(each.level == "error" for each in at_broker):
+        return
+    yield from problems(Survey({}, None, 0.0, certificates=certificate_ends(broker)))
+    yield _ask_hub(url, name)
+
+
+def _read_login(file: Path) -> tuple[str, str]:
+    """Validate the file of a device, a user or the hub, and return its name and its broker URL."""
+    with reading(file):
+        document = load_yaml(file)
+    keys_of_hub = HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys()
+    if isinstance(document, dict) and not keys_of_hub.isdisjoint(document):
+        return machine_login(read_settings(HubSettings, file), None, HUB)
+    settings = read_settings(DeviceSettings, file)
+    return machine_login(settings, None, settings.name)
+
+
+def _open_tunnels(broker: BrokerURL) -> Iterator[Finding]:
+    """Yield a finding for each node of the broker to which the proxy opens a tunnel."""
+    if broker.proxy is None:
+        return
+    for host, port in broker.hosts:
+        try:
+            broker.proxy.open_tunnel(host, port, CONNECT_TIMEOUT_S).close()
+        except OSError:  # the test of the connection explains this failure
+            continue
+        yield Finding("ok", "proxy", f"{broker.proxy} opens a tunnel to {host}:{port}")
+
+
+def _ask_hub(url: str, name: str) -> Finding:
+    """Check that the hub is online, and that its file lists this name."""
+    try:
+        with connect(url, name) as client:
+            answer = client.ask("get-admission")
+    except MsgConnectionError:
+        return Finding("error", "hub", "the hub is offline", "ask its operator to start it: roleml hub FILE")
+    except CommandError as error:
+        if not isinstance(error.__cause__, ChannelNotFoundError):
+            raise
+        return Finding("ok", "hub", f"the hub is online, but too old to say whether it admits {name}")
+    if not answer["is_admitted"]:
+        remedy = "ask its operator to add that name to 'devices' or 'users'"
+        return Finding("error", "hub", f"the hub does not admit {name}", remedy)
+    return Finding("ok", "hub", f"the hub has RoleML {answer['version']}, and admits {name}")
