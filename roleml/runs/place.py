@@ -11,6 +11,8 @@ from roleml.runs.run import Run
 #: the keys in the details of a submitted run for its number, owner and devices, and for each site's checksum
 AT_HUB = "hub"
 SITE_CHECKSUMS = "data_checksums"
+#: the key for the names of the data sets that each site has read; "*" stands for its data for all runs
+SITE_DATA_SETS = "data_sets"
 #: Only local runs have the first setting, and the second has an effect only at a hub.
 _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 

@@ -5,29 +5,24 @@ from __future__ import annotations
 import argparse
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, setting
 from roleml.cli.hub.user import add_command, connected, say
 from roleml.hosting.foreground import telling
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
-    from roleml.hub.at_user.packing import Draft
-    from roleml.hub.common.messages import RunView
     from roleml.hub.common.submission import Submission
 
 
 #: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
 ANSWER_S = 20.0
-#: The interval at which `watch` looks for new warnings.
-LOGS_S = 2.0
 
 
 def register(commands: Any) -> None:
@@ -61,6 +56,11 @@ def register(commands: Any) -> None:
         help="take the columns, categories and scales from a study of all devices, or from the earlier "
         "study ID (default: a new study, if the data are not here, or if 'mlp' would get their categories)",
     )
+    add(
+        "--test-only",
+        action="store_true",
+        help="test the model of the option 'start_from' on all rows of each site, without training it",
+    )
     add("--watch", action="store_true", help="show the progress until the run ends")
     add_command(commands, "watch", "follow a submitted run", run_watch, of_run=True)
     key = commands.add_parser("key", help="make a key for signing runs", description=run_key.__doc__)
@@ -74,60 +74,58 @@ def run_submit(arguments: argparse.Namespace) -> int:
     more from this machine. The options for devices replace the keys of the file's section 'fleet'.
     If a study of the devices has to find the columns first, the command waits for that study.
     """
-    from roleml.hub.at_user.packing import Draft
     from roleml.hub.common.status_text import state_and_refusals
 
-    fleet = {key: getattr(arguments, key) for key in ("devices", "labels", "at_least", "share")}
-    settings = {name: values[0] if len(values) == 1 else values for name, values in arguments.set}
-    draft = Draft.read(arguments.file, arguments.sign, settings, fleet, arguments.purpose)
-    submission = _without_study(draft) if arguments.study is None else None
+    complete = _prepare_submission(arguments)
     with connected(arguments) as client:
-        if submission is None or submission.study.short:
-            from roleml.cli.hub.study import completed, studied_schema  # needs NumPy
-            from roleml.hub.at_user.schema_study import OWN_SCHEMA
-
-            follow = partial(_follow, client)
-            if submission is not None:
-                submission = completed(client, draft, submission, follow)
-            elif (schema := studied_schema(client, draft, arguments.study, follow)) is not None:
-                submission = draft.with_schema(schema).submission()
-            else:
-                say(
-                    "the study has not finished, so nothing is trained; remove the cause, and submit again",
-                    f"to do without a study, {OWN_SCHEMA}",
-                )
-                return 1
+        submission = complete(client)
+        if submission is None:
+            return 1
         number = client.submit(submission)
         if number is None:
             say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
             return 3 if arguments.watch else 0
-        with _going_on(number):
+        with _advice_on_interruption(number):
             print(number, flush=True)
             if arguments.watch:
-                return _watch(client, number)
+                return _watch_until_result(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
     state, *refusals = state_and_refusals(view)
     say(f"run {number} {state}", *refusals)
     return 1 if view.state in ("refused", "failed") else 0
 
 
-def _without_study(draft: Draft) -> Submission | None:
-    """Return the submission, or None if only a study of the devices can give its schema."""
-    from roleml.core.builders.errors import ConfigError
-    from roleml.hub.common.submission import NoSampleError
+def _prepare_submission(arguments: argparse.Namespace) -> Callable[[HubClient], Submission | None]:
+    """Read and check the file of a run, which needs no hub.
 
-    try:
-        return draft.submission()
-    except ConfigError as error:
-        if not isinstance(error.__cause__, NoSampleError):
-            raise
-        return None
+    Return a function that gives the submission, or None if the run needs a study first, and that fails.
+    """
+    from roleml.experiments.short_form.options import FEDERATED, is_short
+    from roleml.hub.at_user.packing import Draft
+
+    fleet = {key: getattr(arguments, key) for key in ("devices", "labels", "at_least", "share")}
+    settings = {name: values[0] if len(values) == 1 else values for name, values in arguments.set}
+    draft = Draft.read(arguments.file, arguments.sign, settings, fleet, arguments.purpose)
+    if FEDERATED not in draft.config and arguments.study is not None:
+        raise CommandError("--study is for a section 'federated' with 'data'; trees and statistics need none")
+    if arguments.test_only:
+        if FEDERATED not in draft.config:
+            raise CommandError("--test-only needs a section 'federated' with 'data' and 'start_from'")
+        draft = draft.with_options(test_only=True)
+    if not is_short(draft.config):
+        submission = draft.submission()
+        return lambda _: submission
+    from roleml.hub.at_user.submitting import Preparation  # needs NumPy
+
+    preparation = Preparation(draft, say, arguments.study)
+    preparation.check()
+    return preparation.complete
 
 
 def run_watch(arguments: argparse.Namespace) -> int:
     """Show the progress and the warnings of a submitted run until it ends. After Ctrl-C, the run goes on."""
-    with connected(arguments) as client, _going_on(arguments.number):
-        return _watch(client, arguments.number)
+    with connected(arguments) as client, _advice_on_interruption(arguments.number):
+        return _watch_until_result(client, arguments.number)
 
 
 @telling("roleml key")
@@ -142,59 +140,47 @@ def run_key(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _follow(client: HubClient, number: int) -> RunView | None:
-    """Print the news of a run until it has ended, and return its last state."""
-    from roleml.hub.at_user.downloads import RunWarnings
-    from roleml.hub.common.messages import OPEN
-    from roleml.hub.common.status_text import explain_state, progress_cells
+def say_result(folder: Path) -> None:
+    """Print the result of a downloaded run. A training or a test gets the summary of a simulation."""
+    from roleml.hub.at_user.downloads import result_lines
+    from roleml.runs.options import OPTIONS
+    from roleml.runs.run import Run
 
-    shown: object = ()
-    view, position, logs_at_s = None, "", 0.0
-    with tempfile.TemporaryDirectory() as folder:
-        warnings = RunWarnings(client, number, Path(folder))
-        for view in client.follow(number):
-            # the warnings of a failed run would repeat its error
-            if view and view.state != "failed" and (view.state not in OPEN or monotonic() > logs_at_s):
-                with suppress(MsgConnectionError):  # the next turn says so
-                    for line in warnings.new(view):
-                        say(line)
-                logs_at_s = monotonic() + LOGS_S
-            status = view and (view.state, view.reason, view.present, view.hanging, view.refusals)
-            if view is None and status != shown:
-                say("the hub is offline; the run continues when it is back")
-            elif view is not None and (status, view.position) != (shown, position):
-                unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-                lines = (
-                    explain_state(view, warnings=view.state == "failed")
-                    if unusual and status != shown
-                    else []
-                )
-                head = "  ".join(filter(None, [view.state, *progress_cells(view)]))
-                if lines and view.reason and head == view.state:  # the first remark begins with the state
-                    head = lines.pop(0)
-                say(head, *lines)
-                position = view.position
-            shown = status
-    return view
+    run = Run.read(folder)
+    if run.details.get(OPTIONS, {}).keys().isdisjoint(("model", "test_only")):
+        say(*result_lines(folder))
+        return
+    from roleml.federated.site_summary import summarise_site_run  # needs NumPy
+
+    for line in summarise_site_run(run).splitlines():
+        say(line)
 
 
-def _watch(client: HubClient, number: int) -> int:
-    from roleml.hub.at_user.downloads import REPORTED, RunCopy, result_lines
+def _watch_until_result(client: HubClient, number: int) -> int:
+    """Show the progress of a run, and then its result. Return the exit code."""
+    from roleml.hub.at_user.downloads import REPORTED, RunCopy
+    from roleml.hub.at_user.watching import watch
 
-    while (view := _follow(client, number)) is not None and view.state == "finished":
-        with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):  # then follow it again
+    view = watch(client, number, say)
+    while view.state == "finished":
+        with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):
             if RunCopy(client, number, Path(folder), REPORTED).update(view):
-                say(*result_lines(Path(folder)))
+                say_result(Path(folder))
             break
-    if view is not None and view.hosts:
+        view = watch(client, number, say)  # it returns when the hub is back
+    if view.hosts:
         say(f"its results: roleml fetch {number}")
-    return 0 if view is not None and view.state == "finished" else 1
+    return int(view.state != "finished")
 
 
 @contextmanager
-def _going_on(number: int) -> Iterator[None]:
+def _advice_on_interruption(number: int) -> Iterator[None]:
+    """Tell the user after Ctrl-C that the run goes on, and how to stop it or watch it again."""
     try:
         yield
     except KeyboardInterrupt:
-        say(f"run {number} goes on; to stop it: roleml stop {number}")
+        say(
+            f"run {number} goes on; to stop it: roleml stop {number}",
+            f"to watch it again: roleml watch {number}",
+        )
         raise

@@ -6,6 +6,7 @@ read the sites' data, so the same decisions come from a sample, or from the run 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,9 +15,12 @@ from roleml.experiments.short_form.plan import Plan, SampleFormat
 from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import DIVISION, OF_FILES
+from roleml.shared.usage import CommandError
 
 #: the arguments for the wrapper of a torch module that depend on the data
 _FOUND_BY_TRIAL = ("arguments", "dtype", "trial", "copies", "changing", "scale")
+#: the data options that RoleML may choose for a reader's samples
+_GUESSED_OPTIONS = "raw columns target task ignore_index batch_size drop_last size normalize".split()
 
 
 def format_of_sample(plan: Plan) -> SampleFormat:
@@ -53,11 +57,27 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         module_arguments = _trial_results(stored.arguments, plan)
         for name in earlier_options.get("model_args") or ():
             module_arguments.get("arguments", {}).pop(name, None)
+        require_only_guesses(SampleFormat({}, {}, module_arguments))
     not_inherited = list(OF_FILES)
     if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
         not_inherited.append("batch_size")
     options = {name: value for name, value in options.items() if name not in not_inherited}
     return SampleFormat(stored.schema, options, module_arguments)
+
+
+def require_only_guesses(sample_format: SampleFormat) -> None:
+    """Raise CommandError if a format from another machine has more than guesses, such as a name of code.
+
+    The submitter signs the run that has this format, so all sites would import such a name.
+    """
+    arguments = sample_format.module_arguments or {}
+    has_other_keys = sample_format.options.keys() - _GUESSED_OPTIONS or arguments.keys() - _FOUND_BY_TRIAL
+    has_other_sizes = not all(type(size) is int for size in arguments.get("arguments", {}).values())
+    loss = str(arguments.get("trial", {}).get("loss", "mse"))
+    if has_other_keys or has_other_sizes or not re.fullmatch(r"[\w-]+", loss):
+        raise CommandError(
+            "the description of the samples is not RoleML's; pass a sample of the data instead"
+        )
 
 
 def _trial_results(arguments: Mapping[str, Any], plan: Plan) -> dict[str, Any]:

@@ -38,33 +38,34 @@ class RunCopy:
     """The copy of a run's folder, or `only` of some suffixes and names. For one thread at a time."""
 
     def __init__(self, client: HubClient, number: int, folder: Path, only: Collection[str] = ()) -> None:
-        self._client, self._number, self._only = client, number, only
+        self._client = client
+        self._number = number
+        self._only = only
         self.folder = folder.resolve()
         self._copied: dict[str, tuple[int, int]] = {}
 
     def update(self, view: RunView) -> bool:
-        """Download what is new. Return false if the run has no folder yet."""
+        """Download the files that have changed at the hub. Return False if the run has no folder yet."""
         files = self._client.ask("list-files", number=self._number)
         for name, state in files.items():
             file = (self.folder / name).resolve()
             if not file.is_relative_to(self.folder):
                 raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
-            if state != self._copied.get(name) and (
-                not self._only or file.suffix in self._only or name in self._only
-            ):
-                grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
-                if self._download(name, file, grows=grows):
-                    self._copied[name] = state
+            is_wanted = not self._only or file.suffix in self._only or name in self._only
+            if not is_wanted or state == self._copied.get(name):
+                continue
+            grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
+            if self._download(name, file, grows=grows):
+                self._copied[name] = state
         if RUN in self._copied and view.state in _STATES:  # only the hub knows why
             run = Run.read(self.folder)
-            run.state, run.reason = (
-                _STATES[view.state],
-                "\n".join([*state_and_refusals(view), *view.warnings]),
-            )
+            run.state = _STATES[view.state]
+            run.reason = "\n".join([*state_and_refusals(view), *view.warnings])
             run.save()
         return RUN in files
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
+        """Download one file, or only its new end if it `grows`. Return False if the hub no longer has it."""
         file.parent.mkdir(parents=True, exist_ok=True)
         with (
             nullcontext(file) if grows else replacing(file) as draft,
@@ -85,15 +86,16 @@ class RunWarnings:
     """The warnings of a run that goes on, from its logs and from the hub, each once."""
 
     def __init__(self, client: HubClient, number: int, folder: Path) -> None:
-        self._copy, self._reader = RunCopy(client, number, folder, [LOGS]), LogReader(folder / LOGS)
+        self._copy = RunCopy(client, number, folder, [LOGS])
+        self._reader = LogReader(folder / LOGS)
         self._logged: set[str] = set()
         self._of_hub: list[str] = []
 
-    def new(self, view: RunView) -> list[str]:
-        """Return the lines to print since the last call."""
+    def read_new(self, view: RunView) -> list[str]:
+        """Download the run's log, and return the warnings that have appeared since the last call."""
         self._copy.update(view)
         lines = []
-        for text in (_warning(line) for line in self._reader.new() if line.is_warning):
+        for text in (_format_warning(line) for line in self._reader.new() if line.is_warning):
             if text not in self._logged and len(self._logged) <= _MOST_LOGGED:
                 self._logged.add(text)
                 lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
@@ -102,7 +104,8 @@ class RunWarnings:
         return lines
 
 
-def _warning(line: LogLine) -> str:
+def _format_warning(line: LogLine) -> str:
+    """Return the first line of a logged warning, after the name of its actor."""
     first, _, _ = plain_error(line.text).partition("\n")  # a traceback may follow
     return f"warning of {line.actor}: {first}"
 
@@ -119,8 +122,12 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
         raise CommandError(
             f"the hub has no files of run {number}; its state is: {'; '.join(state_and_refusals(view))}"
         )
-    folder = folder or RUNS / f"hub-{number}-{Path(view.name).name}"
-    is_same = (folder / RUN).exists() and Run.read(folder).id == json.loads(described)["id"]
+    run_id = json.loads(described)["id"]
+    if folder is None:
+        folder = RUNS / f"hub-{number}-{Path(view.name).name}"
+        if (folder / RUN).exists() and Run.read(folder).id != run_id:  # the run of another hub
+            folder = folder.with_name(f"{folder.name}-{Path(run_id).name}")
+    is_same = (folder / RUN).exists() and Run.read(folder).id == run_id
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
     RunCopy(client, number, folder).update(view)
@@ -133,16 +140,27 @@ def result_lines(folder: Path) -> list[str]:
     run = Reader(folder).read()
     if run.statistics:
         return repr(run.statistics).splitlines()
-    result, lines = result_of(run), []
+    result = result_of(run)
+    lines = []
     for caption, values in result.groups.items():
-        if numbers := [
-            f"{name} {shown(value)}"
-            for name, value in values.items()
-            if isinstance(value, int | float) and not is_detail(name, values)
-        ]:
+        numbers = []
+        for name, value in values.items():
+            counts_clients = name.endswith(".count") and name.removesuffix(".count") in values
+            if isinstance(value, int | float) and not is_detail(name, values) and not counts_clients:
+                numbers.append(f"{name} {shown(value)}")
+        if numbers:
             lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
-    if baselines := baselines_in(run.description and run.description.result):
+    baselines = baselines_in(run.description and run.description.result)
+    if baselines:
         lines += [baselines.verdict, *baselines.lines()]
-    of_data = (line.text for line in run.logs if line.is_warning and line.logger == "roleml.data")
-    warnings = dict.fromkeys([*map(plain_error, run.warnings), *list(dict.fromkeys(of_data))[:_MOST_OF_DATA]])
-    return [*([result.title] if lines else []), *lines, *(f"warning: {each}" for each in warnings)]
+    if lines:
+        lines.insert(0, result.title)
+    return [*lines, *(f"warning: {text}" for text in result_warnings(folder))]
+
+
+def result_warnings(folder: Path) -> list[str]:
+    """Return the warnings that belong below a fetched run's result: the server's, and those about data."""
+    run = Reader(folder).read()
+    about_data = [line.text for line in run.logs if line.is_warning and line.logger == "roleml.data"]
+    about_data = list(dict.fromkeys(about_data))[:_MOST_OF_DATA]
+    return list(dict.fromkeys([*map(plain_error, run.warnings), *about_data]))

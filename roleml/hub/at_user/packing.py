@@ -1,23 +1,26 @@
-"""A submission from the file of a run. This is the only step that needs the submitter's machine."""
+"""A submission from the file or the options of a run. Only this step needs the submitter's machine."""
 
 from __future__ import annotations
 
 import logging
+import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
-from roleml.experiments.short_form.options import FEDERATED, STUDY, TRAINING, check_options, is_short
-from roleml.hub.common.submission import MOST_BYTES, SCRIPT_FILE, Study, Submission
-from roleml.hub.site_rules.proposal import class_of
+from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short
+from roleml.hub.at_user.attachments import Attachments, module_files
+from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
+from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
+from roleml.hub.site_rules.proposal import class_of, readings_in
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
@@ -25,9 +28,12 @@ from roleml.runs.json_values import plain
 from roleml.runs.settings import settings as values_in
 from roleml.runs.user_code import own_code
 from roleml.shared.importing import as_class, importing_from
-from roleml.shared.module_files import imports_of, installed_at
+from roleml.shared.module_files import imports_of
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
+
+if TYPE_CHECKING:
+    from roleml.experiments.short_form.plan import SampleFormat
 
 logger = logging.getLogger("roleml.hub")
 
@@ -47,14 +53,21 @@ def read_submission(
 
 @dataclass(frozen=True)
 class Draft:
-    """The file of a run with the submitter's changes, before it is compiled. See `read_submission`."""
+    """A run as the submitter has written it, before its roles are generated and its code is added."""
 
+    #: the run's file. For a call from Python, it does not exist, and only gives the name and the folder
     file: Path
     config: Mapping[str, Any]
-    marks: Marks | None
-    key_file: Path | None
-    settings: Mapping[str, Any]
+    marks: Marks | None = None
+    key_file: Path | None = None
+    #: the values of `--set`
+    settings: Mapping[str, Any] = field(default_factory=dict)
     purpose: str = ""
+    from_python: bool = False
+    #: paths on this machine with data like those of the sites, if the option `data` does not name any
+    sample: Any = None
+    #: the format of the samples as the sites have described it, if this machine has no sample
+    surveyed: SampleFormat | None = None
 
     @staticmethod
     def read(
@@ -64,120 +77,192 @@ class Draft:
         fleet: Mapping[str, Any],
         purpose: str = "",
     ) -> Draft:
+        """Read the YAML file of a run. `fleet` replaces keys of the file's section with that name."""
         with reading(file):
             document, marks = load_yaml_with_marks(file)
         require_mapping(document, marks)
-        problems, wishes = Problems(marks), [document.get("fleet") or {}, without_empty(fleet)]
-        for wish in wishes:
-            FLEET.check(wish, ("fleet",), problems)
+        return Draft(file, document, marks, key_file, settings, purpose).with_fleet(without_empty(fleet))
+
+    def with_fleet(self, fleet: Mapping[str, Any]) -> Draft:
+        """Return a copy with further keys in the section `fleet`. Raise ConfigError for an invalid one."""
+        written = self.config.get("fleet") or {}
+        problems = Problems(self.marks)
+        for section in (written, fleet):
+            FLEET.check(section, ("fleet",), problems)
         problems.raise_if_any()
-        return Draft(file, {**document, "fleet": wishes[0] | wishes[1]}, marks, key_file, settings, purpose)
+        return replace(self, config={**self.config, "fleet": {**written, **fleet}})
 
     @property
     def fleet(self) -> FleetOptions:
+        """The run's requirements for its devices."""
         return FleetOptions(**without_empty(self.config["fleet"]))
 
     @property
     def options(self) -> dict[str, Any]:
-        """The section `federated`, with the settings that change it. Raises ConfigError if it is wrong."""
-        changes = {name.removeprefix(f"{FEDERATED}."): value for name, value in self.settings.items()}
+        """The section `federated` or `statistics`, as `--set` changes it. Raises ConfigError if invalid."""
         check_options(self.config, self.marks)
-        options = self.config[FEDERATED] | {
-            key: each for key, each in changes.items() if key in TRAINING.fields
-        }
-        check_options({FEDERATED: options})
-        return dict(options)
+        form = form_of(self.config)
+        options = dict(self.config[form.name])
+        for name, value in self.settings.items():
+            if name not in self.role_settings:
+                options[name.removeprefix(f"{form.name}.")] = value
+        check_options({form.name: options})
+        return options
 
-    def with_schema(self, schema: Mapping[str, Any]) -> Draft:
-        return replace(self, settings={**self.settings, "schema": schema})
+    @property
+    def role_settings(self) -> dict[str, Any]:
+        """The values of `--set` that change the generated roles, and not one of the `options`."""
+        form = form_of(self.config)
+        prefix = f"{form.name}."
+        return {
+            key: each for key, each in self.settings.items() if key.removeprefix(prefix) not in form.fields
+        }
+
+    def with_options(self, **options: Any) -> Draft:
+        """Return a copy with other values for some of the `options`."""
+        return replace(self, settings={**self.settings, **options})
 
     def as_study(self, options: Mapping[str, Any]) -> Draft:
-        """Return the draft of a section `statistics` for the same devices."""
+        """Return the draft of a section `statistics` with these options, for the same devices."""
         config = {STUDY.name: options, "fleet": self.config["fleet"]}
-        return Draft(
-            self.file.with_stem(f"{self.file.stem}-schema"), config, None, self.key_file, {}, self.purpose
-        )
+        file = self.file.with_stem(f"{self.file.stem}-schema")
+        return replace(self, file=file, config=config, marks=None, settings={})
 
     def submission(self) -> Submission:
-        return _submission(
-            self.file, self.config, self.marks, self.key_file, dict(self.settings), self.purpose
+        """Validate the run, generate its roles, add its code and weights, and sign it if there is a key.
+
+        Raises:
+            CommandError, ConfigError: the run is wrong, or cannot work on standing devices. If it needs a
+                sample of the data, the cause of the error is a `NoSampleError`.
+        """
+        file = self.file.absolute()
+        if not is_short(self.config):
+            experiment = Experiment(file, self.config, self.marks).changed(settings=self.settings)
+            return self.pack(experiment, is_generated=False)
+        from roleml.hub.at_user.short_form import compile_for_sites  # needs NumPy
+
+        document = {**self.config, form_of(self.config).name: self.options}
+        written = Experiment(file, document, self.marks)
+        experiment, script = compile_for_sites(written, self.role_settings, self.sample, self.surveyed)
+        return self.pack(experiment, is_generated=True, script=script)
+
+    def pack(self, experiment: Experiment, *, is_generated: bool, script: Path | None = None) -> Submission:
+        """Return the submission of a complete configuration, with this draft's key and purpose.
+
+        Args:
+            is_generated: True if RoleML has generated the roles. Each device is then a client under its
+                own name, and the weights and objects that the roles name are sent along.
+            script: the training script to send.
+        """
+        # 1. Complete the configuration, so that all machines derive the same actors from it.
+        _check_simulation_settings(experiment, noted=self.options if is_generated else {})
+        if experiment.seed == -1:
+            experiment = experiment.changed(seed=secrets.randbits(31))
+        attachments = Attachments(sends_pretrained=self.from_python)
+        with importing_from(experiment.sources):
+            _require_commands(experiment)
+            experiment = experiment.with_run_seed()
+            local = with_old_stack_key(with_released_names(dict(experiment.config)))
+            config = local
+            if is_generated:
+                config = with_released_names(attachments.detach(local))
+            settings = plain(with_all_defaults(local))
+            honours = _honoured_rules(config)
+            used = {}
+            if self.key_file:
+                used = own_code(experiment.sources, {**local, "script": str(script or "")})
+            files, arrays = self._source_files(config, attachments.objects, experiment.sources, script)
+
+        # 2. Describe the run for the hub and the sites.
+        weights = attachments.weights | arrays
+        needs = _needed_features(config, weights)
+        path_by_content = {content: path for path, content in files.items()}
+        study = Study(
+            experiment.name,
+            config,
+            actors=[],
+            settings=settings,
+            modules=sorted({Path(path).parts[0].removesuffix(".py") for path in files}),
+            files=files if self.key_file else {},
+            short=with_released_names(plain(experiment.short)),
+            # generated roles have a schema, and the data of any other run are not those of the devices
+            predictor=plain(describe_model(experiment, read=is_generated)),
+            used={name: path_by_content[code] for name, code in used.items() if code in path_by_content},
+            honours=honours,
+            purpose=self.purpose,
+            needs=needs,
+            seeds_by_rank=is_generated and (self.from_python or bool(needs)),
         )
+        if not is_generated:
+            study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
+        submission = Submission.of(study, self.key_file, weights)
+        submission.check_size()
+        return submission
+
+    def _source_files(
+        self, config: Mapping[str, Any], objects: Mapping[str, Any], folders: list[str], script: Path | None
+    ) -> tuple[dict[str, bytes], dict[str, bytes]]:
+        """Return the source files that a run needs, by path, and the files with its objects' arrays."""
+        texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]
+        names = [text for text in texts if isinstance(text, str) and "." in text]
+        files = {}
+        arrays: dict[str, bytes] = {}
+        if objects:
+            source, arrays = source_of_objects(objects)
+            if self.key_file is None:
+                kinds = " and ".join(type(value).__name__ for value in objects.values())
+                raise CommandError(
+                    f"an object ({kinds}) travels as source, which needs a signature; add sign=KEY_FILE, or "
+                    "pass a class with 'model_args', and its weights as 'start_from'"
+                )
+            files[f"{OBJECTS_MODULE}.py"] = source.encode()
+            names += re.findall(r"(?m)^import (\S+)$", source)
+        if script is not None:
+            files[SCRIPT_FILE] = script.read_bytes()
+            files |= module_files(imports_of(str(script)), [str(script.parent)], from_python=self.from_python)
+        return module_files(names, folders, from_python=self.from_python) | files, arrays
 
 
-def _submission(
-    file: Path,
-    config: Mapping[str, Any],
-    marks: Marks | None,
-    key_file: Path | None,
-    settings: dict[str, Any],
-    purpose: str,
-) -> Submission:
-    script = None
-    if short := is_short(config):
-        from roleml.hub.at_user.short_form import for_devices  # needs NumPy
-
-        experiment, script = for_devices(file.absolute(), config, marks, settings)
-    else:
-        experiment = Experiment(file.absolute(), config, marks).changed(settings=settings)
-    if experiment.track:
-        logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
-    if experiment.stack > 1:
-        logger.warning("'stack' has no effect on a submitted run; each device trains alone")
-    if experiment.devices:
-        logger.warning("simulated devices have no effect on a submitted run")
+def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any]) -> None:
+    """Refuse the virtual clock, and warn of other settings for simulations, except the `noted` options."""
     if experiment.clock != "real":
         raise CommandError("a submitted run has real devices, and so real time; remove 'clock: virtual'")
-    if experiment.seed == -1:  # all machines need the same one
-        experiment = experiment.changed(seed=secrets.randbits(31))
-    with importing_from(experiment.sources):
-        _require_commands(experiment)
-        experiment = experiment.with_run_seed()
-        config = with_old_stack_key(with_released_names(dict(experiment.config)))
-        described = plain(with_all_defaults(config))
-        honours = _honours(config)
-        used = own_code(experiment.sources, {**config, "script": str(script or "")}) if key_file else {}
-    texts = [text for each in values_in(config) for text in (each.value, each.names[-1])]
-    files = _modules([text for text in texts if isinstance(text, str) and "." in text], experiment.sources)
-    if script is not None:
-        files |= {
-            SCRIPT_FILE: script.read_bytes(),
-            **_modules([*imports_of(str(script))], [str(script.parent)]),
-        }
-    modules = sorted({Path(name).parts[0].removesuffix(".py") for name in files})
-    names = {content: name for name, content in files.items()}
-    study = Study(
-        experiment.name,
-        config,
-        [],
-        described,
-        modules,
-        files if key_file else {},
-        short=with_released_names(plain(experiment.short)),
-        # a short form has its schema, and the data of any other run are not those of the devices
-        predictor=plain(describe_model(experiment, read=short)),
-        used={name: names[content] for name, content in used.items() if content in names},
-        honours=honours,
-        purpose=purpose,
-    )
-    submission = Submission.of(
-        study if short else replace(study, actors=_on_devices(study, experiment)), key_file
-    )
-    if len(submission.pack()) > MOST_BYTES:
-        raise CommandError(f"the code of {file} exceeds {MOST_BYTES >> 20} MiB; install it on the devices")
-    return submission
+    if experiment.track and "track" not in noted:
+        logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
+    if experiment.stack > 1 and "stack" not in noted:
+        logger.warning("'stack' has no effect on a submitted run; each device trains alone")
+    if experiment.devices and "devices" not in noted:
+        logger.warning("simulated devices have no effect on a submitted run")
 
 
-def _honours(config: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the rules of a site that each class of roles lists, unless only the devices have the class."""
-    found = {}
-    actors = (each for each in config["roles"].values() if isinstance(each, Mapping))
-    for name in sorted({class_of(role) for roles in actors for role in roles.values()}):
+def _needed_features(config: Mapping[str, Any], weights: Mapping[str, bytes]) -> list[str]:
+    """Return the features of a run that earlier versions lack, for `Study.needs`."""
+    is_needed = {
+        "reader": any(options.get("reader") for options in readings_in(config["roles"])),
+        "test_only": "tester" in _role_classes(config),
+        "weights": bool(weights),
+        "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
+    }
+    return [feature for feature, needed in is_needed.items() if needed]
+
+
+def _role_classes(config: Mapping[str, Any]) -> list[str]:
+    """Return the sorted names of the classes of all roles in a configuration."""
+    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
+    return sorted({class_of(role) for roles in actors for role in roles.values()})
+
+
+def _honoured_rules(config: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the site rules that each role class lists in `honours`, unless only the devices have it."""
+    rules = {}
+    for name in _role_classes(config):
         with suppress(Exception):  # a module may raise anything; the run reports that
-            found[name] = list(map(str, vars(as_class(name)).get("honours", ())))
-    return found
+            rules[name] = list(map(str, vars(as_class(name)).get("honours", ())))
+    return rules
 
 
 def _require_commands(experiment: Experiment) -> None:
+    """Raise CommandError unless the hub can deploy a run's roles, and has commands that end the run."""
     if not experiment.conducted or not experiment.commands:
         raise CommandError(
             f"{experiment.path.name} does not say when the run ends; a submitted run needs 'roles', and "
@@ -187,28 +272,13 @@ def _require_commands(experiment: Experiment) -> None:
         raise CommandError("the hub deploys a submitted run; remove the method 'deploy' from its Conductor")
 
 
-def _on_devices(study: Study, experiment: Experiment) -> list[str]:
-    wish = study.fleet
-    actors = match_actors(experiment.actor_names, wish.actors)
+def _actors_for_devices(fleet: FleetOptions, experiment: Experiment) -> list[str]:
+    """Return the actors of a handwritten configuration that run on devices, and not at the hub."""
+    actors = match_actors(experiment.actor_names, fleet.actors)
     if not actors:
         raise CommandError(
-            f"no actor matches {wish.actors}; name those for devices with fleet: {{actors: PATTERN}}"
+            f"no actor matches {fleet.actors}; name those for devices with fleet: {{actors: PATTERN}}"
         )
-    if (wish.at_least or 0) > len(actors):
-        raise CommandError(f"'at_least' is {wish.at_least}, but only {len(actors)} actors run on devices")
+    if (fleet.at_least or 0) > len(actors):
+        raise CommandError(f"'at_least' is {fleet.at_least}, but only {len(actors)} actors run on devices")
     return actors
-
-
-def _modules(names: list[str], folders: Sequence[str]) -> dict[str, bytes]:
-    """Return the files of the modules and packages with which these names begin, and of their imports."""
-    seen, files = set(), {}
-    while names:
-        top = names.pop().partition(".")[0]
-        if top in seen or not top.isidentifier() or installed_at(top):
-            continue
-        seen.add(top)
-        for folder in map(Path, reversed(folders)):
-            for file in [*folder.glob(f"{top}.py"), *folder.glob(f"{top}/**/*.py")]:
-                files[file.relative_to(folder).as_posix()] = file.read_bytes()
-                names += imports_of(str(file))
-    return files

@@ -1,77 +1,186 @@
-"""The short form on real devices: each device is a client under its own name, with all of its own data."""
+"""The options of `train` or `statistics` on real sites: each site is a client, with all of its own data."""
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.expansion import compile_plan, planning
-from roleml.experiments.short_form.label_options import with_label_options
 from roleml.experiments.short_form.options import form_of
+from roleml.experiments.short_form.plan import Plan, SampleFormat
+from roleml.experiments.short_form.sample_format import format_of_sample, format_of_stored_model
+from roleml.experiments.short_form.testing import tested_model
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
 from roleml.hub.at_user.schema_study import OWN_SCHEMA, secure_sum_threshold
 from roleml.hub.common.submission import CLIENTS, DATA, SCRIPT, NoSampleError
+from roleml.library.data.data import Data
+from roleml.library.data.options import DIVISION
+from roleml.library.data.tables.formats import FORMATS
+from roleml.runs.settings import settings as values_in
+from roleml.shared.errors import option_error
+from roleml.shared.importing import load_definition
+from roleml.shared.named import Named
 from roleml.shared.usage import CommandError
 
-if TYPE_CHECKING:
-    from roleml.shared.yaml_files import Marks
+logger = logging.getLogger("roleml.hub")
+
+SAMPLE_ADVICE = "pass a sample on this machine as 'data', and the sites' name for theirs as 'data' in 'fleet'"
 
 
-def for_devices(
-    file: Path, document: Mapping[str, Any], marks: Marks | None, settings: Mapping[str, Any]
+def compile_for_sites(
+    written: Experiment, role_settings: Mapping[str, Any], sample: Any, surveyed: SampleFormat | None
 ) -> tuple[Experiment, Path | None]:
-    """Return the validated experiment with placeholders for data and script, and the script if it is here.
+    """Generate and validate the roles of a section `federated` or `statistics` for real sites.
 
-    The submitter's data only give the schema: the classes, columns and scales that all devices then use.
-    Statistics and trees need no schema, and so no data here.
+    Args:
+        written: the experiment as the user has written it.
+        role_settings: the values of `--set` that change the generated roles.
+        sample: local paths that stand for the sites' data, or None to try the option `data`.
+        surveyed: the format of the samples, if the sites have described it.
+
+    Returns:
+        The experiment, with placeholders for each site's data and script; and the script, if it is here.
 
     Raises:
         CommandError, ConfigError: an option is wrong, or only works on this machine.
     """
-    form, folder, rest = form_of(document), file.parent, dict(settings)
-    names = {name: name.removeprefix(f"{form.name}.") for name in settings}
-    if own := {option: rest.pop(name) for name, option in names.items() if option in form.fields}:
-        document = {**document, form.name: {**document[form.name], **own}}
-    written, sample = Experiment(file, document, marks), None
-    with planning(document, folder, marks, tries=False) as plan:  # the data may be only on the devices
-        options, section, fleet = plan.options, dict(plan.given), dict(document.get("fleet") or {})
-        plan.refuse({"start_from"}, "on standing devices, which do not have that folder")
-        needs_schema = options.data is not None and not uses_columns(document)
-        try:
-            if needs_schema and not options.schema:
-                plan = with_label_options(plan)
-                section, sample = section | plan.assumed, plan.data
-            schema = options.schema or (plan.schema.to_dict() if needs_schema else {})
-        except FileNotFoundError as error:
-            raise NoSampleError(f"{error}. If only the devices have the data, {OWN_SCHEMA}") from error
-        script = plan.located(options.script)
-    if options.data is not None:
-        fleet["data"] = _name(fleet.get("data") or options.data)
+    document = written.short
+    assert document is not None
+    folder = written.path.parent
+    with planning(document, folder, written.marks, tries=False) as plan:
+        _refuse_objects_as_data(plan)
+        sample_data = None
+        if plan.options.test_only:
+            sample_format = SampleFormat(tested_model(plan).schema)
+        elif plan.options.data is None or uses_columns(document):  # trees and statistics need no schema
+            sample_format = SampleFormat(plan.options.schema or {})
+        elif surveyed is not None:
+            sample_format = surveyed
+        else:
+            sample_format, sample_data = _find_format(plan, sample)
+        script = plan.located(plan.options.script)
+        section, fleet = with_placeholders(plan.given, document.get("fleet") or {})
+
+    on_sites = {**document, form_of(document).name: section, "fleet": fleet}
+    with planning(on_sites, folder, written.marks, schema=sample_format.schema) as plan:
+        experiment = written.expanded_to(compile_plan(plan.with_sample_format(sample_format), on_sites))
+    for actor in experiment.config["roles"]:
+        if actor != CLIENTS and actor.startswith("client"):
+            raise CommandError(
+                f"'roles' changes {actor}, but the clients are now the devices; write {CLIENTS}"
+            )
+    experiment = validate_for_devices(experiment.changed(settings=role_settings), sample_data)
+    if script and os.path.isfile(script):
+        return experiment, Path(script)
+    return experiment, None
+
+
+def simulation_only_note(form: Record, options: Mapping[str, Any]) -> str:
+    """Return a note that names the options which have no effect on real sites, or "" if none is set."""
+    names = [repr(name) for name in without_empty(options) if not form.fields[name].option.on_sites]
+    if not names:
+        return ""
+    return f"each site is one client with all its data; only a simulation uses {', '.join(names)}"
+
+
+def with_placeholders(
+    options: Mapping[str, Any], fleet: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a run's options and its section `fleet` as the sites get them.
+
+    Paths become placeholders for each site's own files. `fleet` gets the number of sites that the run needs.
+    """
+    section = without_empty(options)
+    section.pop("clients", None)
+    fleet = dict(fleet)
+    if "data" in section:
+        fleet["data"] = _data_set_name(fleet.get("data") or section["data"])
         section["data"] = DATA + fleet["data"]
     for part in ("validation", "test"):
         if not isinstance(section.get(part, 0), int | float):
-            section[part] = DATA + _name(section[part])
-    if options.script:
+            section[part] = DATA + _data_set_name(section[part])
+    if "script" in section:
         section["script"] = SCRIPT
-    if isinstance(options.per_round, int):
-        section["clients"] = fleet["at_least"] = max(options.per_round, fleet.get("at_least") or 1)
-    if least := secure_sum_threshold(section):
-        fleet["at_least"] = max(least, fleet.get("at_least") or 1)
-    on_devices = {**document, form.name: section, "fleet": fleet}
-    with planning(on_devices, folder, marks, schema=schema) as plan:
-        experiment = written.expanded_to(compile_plan(plan, on_devices))
-    config = experiment.config
-    if single := [name for name in config["roles"] if name != CLIENTS and name.startswith("client")]:
-        raise CommandError(
-            f"'roles' changes {single[0]}, but the clients are now the devices; write {CLIENTS}"
-        )
-    experiment = validate_for_devices(experiment.changed(settings=rest), sample)
-    return experiment, Path(script) if script and os.path.isfile(script) else None
+    if isinstance(section.get("per_round"), int) and not section.get("test_only"):
+        fleet["at_least"] = max(section["per_round"], fleet.get("at_least") or 1)
+        section["clients"] = fleet["at_least"]
+    threshold = secure_sum_threshold(section)
+    if threshold:
+        fleet["at_least"] = max(threshold, fleet.get("at_least") or 1)
+    return section, fleet
 
 
-def _name(source: Any) -> str:
-    return Path(source).name if isinstance(source, str) else "data"
+def _data_set_name(source: Any) -> str:
+    """Return the name under which sites look up their data: the last part of a path, or else "data"."""
+    if isinstance(source, str):
+        return Path(source).name
+    return "data"
+
+
+def _refuse_objects_as_data(plan: Plan) -> None:
+    """Raise ValueError if the data are a Python object, which a site would replace by its own files."""
+    for each in values_in({name: plan.given.get(name) for name in ("data", "validation", "test")}):
+        if isinstance(each.value, Named) or _names_object(plan.located(each.value)):
+            raise option_error(
+                str(each.path[0]),
+                "is a Python object, which stays on this machine; write the name of the sites' data set "
+                "instead, and as 'reader' your class or function that gets a site's path",
+            )
+
+
+def _names_object(source: Any) -> bool:
+    """Return True if the value of `data` is the dotted name of an object, such as "my_app.dataset"."""
+    if not isinstance(source, str) or not re.fullmatch(r"\w+(\.\w+)+", source):
+        return False
+    if Path(source).suffix in (*FORMATS, ".npz", ".zip", ".gz"):
+        return False
+    try:
+        load_definition(source)
+    except ModuleNotFoundError as error:
+        return not source.startswith(f"{error.name}.")  # else the module lacks one of its own imports
+    except AttributeError:
+        return False
+    return True
+
+
+def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
+    """Return the format of the samples that all sites will use, and the local data that it comes from.
+
+    Without local data, it comes from the option `schema`, or from the run in `start_from`.
+
+    Raises:
+        NoSampleError: only the sites can tell the format.
+    """
+    schema = plan.options.schema
+    if schema and plan.options.reader is None:
+        return SampleFormat(schema), None
+    earlier = plan.earlier  # raises if the folder of `start_from` is missing
+    # the sample is not divided, and this machine may lack the sites' accelerator
+    options = {name: value for name, value in plan.given.items() if name not in (*DIVISION[1:], "device")}
+    local = Plan({**options, "data": sample or plan.options.data, "clients": 1}, plan.folder)
+    try:
+        _ = local.data
+    except FileNotFoundError as error:
+        if plan.options.reader is not None and os.path.exists(str(local.located(local.options.data))):
+            raise  # the sample is here, and the reader has missed a file in it
+        if schema:
+            return SampleFormat(schema), None
+        if earlier is None:
+            raise NoSampleError(f"{error}. If only the devices have the data, {OWN_SCHEMA}") from error
+        stored = format_of_stored_model(plan)
+        if stored is None:
+            text = f"had another loss or other options for its data; repeat them, or {SAMPLE_ADVICE}"
+            raise option_error("start_from", text) from error
+        return stored, None
+    local = adapt_data_to_model(local)
+    for warning in local.warnings:
+        logger.warning("%s", warning)
+    return format_of_sample(local), local.data

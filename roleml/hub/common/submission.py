@@ -1,10 +1,10 @@
-"""A submitted run: its configuration, its code, and the signature of both."""
+"""A submitted run: its configuration, its code, its weights, and their signature."""
 
 from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -18,25 +18,38 @@ from roleml.hub.common.signatures import sign
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.types import validate_run_spec_template
+from roleml.library.data.options import SHUFFLED_AS
+from roleml.library.models.sent_weights import WEIGHTS_NAME
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError
+from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
+from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
 #: The name of the actor that records a run, and all names that no device may have.
 RECORDER = "hub-recorder"
 RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
+#: The limits for the settings and code of a run, and for its weights.
 MOST_BYTES = 8 << 20
+MOST_WEIGHT_BYTES = 1 << 30
+#: The values of `Study.needs` that this version supports.
+FEATURES = ("reader", "test_only", "weights", "objects")
+#: Versions without `Study.needs` ignore that field, but refuse a run with an unknown key in `fleet`, and
+#: quote the key. So an encoded study that needs any feature has such a key, with this beginning.
+_FOR_EARLIER_VERSIONS = "this run needs a later RoleML for "
 #: Each machine makes the configurations of all actors, so a file of a large simulation would block them all.
 MOST_ACTORS = 10_000
 #: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
-CLIENTS, DATA, SCRIPT = ClientNames.ALL, "$data:", "$script"
+CLIENTS = ClientNames.ALL
+DATA = "$data:"
+SCRIPT = "$script"
 #: the beginning of the placeholder for the devices with a label: see `ClientNames.labelled`
 _LABELLED = f"{CLIENTS}@"
 #: The submitter's script among the files of a study.
 SCRIPT_FILE = "submitted-script.py"
 #: The keys of an actor that a run decides. The machine decides the others, such as folders and the broker.
-_KEYS = (
+_KEYS_OF_RUN = (
     "name",
     "roles",
     "relationships",
@@ -76,128 +89,232 @@ class Study:
     honours: dict[str, list[str]] = field(default_factory=dict)
     #: the submitter's statement of what the run is for, in plain text, for the owners who approve it
     purpose: str = ""
+    #: the features without which a machine must refuse the run
+    needs: list[str] = field(default_factory=list)
+    #: the SHA-256 of each file in `Submission.weights`, through which the signature covers those files
+    weight_checksums: dict[str, str] = field(default_factory=dict)
+    #: True if the sites, sorted by name, draw the random numbers of the simulated clients 1, 2 and so on
+    seeds_by_rank: bool = False
 
     @cached_property
     def fleet(self) -> FleetOptions:
+        """The run's requirements for its devices."""
         return FleetOptions(**without_empty(self.config.get("fleet") or {}))
 
     @property
     def texts(self) -> set[str]:
-        """All keys and values in the configuration that are texts."""
+        """All keys and values in the configuration that are strings."""
         values = values_in(self.config)
         return {text for each in values for text in (*each.path, each.value) if isinstance(text, str)}
 
     @property
     def labels(self) -> list[str]:
-        """The labels by which the run divides its devices."""
-        found = () if self.actors else (text.partition("/")[0] for text in self.texts)
-        return sorted({each.removeprefix(_LABELLED) for each in found if each.startswith(_LABELLED)})
+        """The device labels that name the groups of a hierarchy in this run."""
+        if self.actors:
+            return []
+        patterns = [text.partition("/")[0] for text in self.texts if text.startswith(_LABELLED)]
+        return sorted({pattern.removeprefix(_LABELLED) for pattern in patterns})
 
     def with_labels(self, labelled: Mapping[str, Sequence[str]]) -> Study:
-        """Return the study in which each of these labels stands for its devices."""
-        devices: dict[str, list[str]] = {}
+        """Return a copy whose configuration names the devices of each label, in place of the label."""
+        if not labelled:
+            return self
+        labels_by_device: dict[str, list[str]] = {}
         for label, names in labelled.items():
             for name in names:
-                devices.setdefault(name, []).append(label)
-        return replace(self, config=_resolved(self.config, _LABELLED, devices)) if labelled else self
+                labels_by_device.setdefault(name, []).append(label)
+        return replace(self, config=_resolve_placeholders(self.config, _LABELLED, labels_by_device))
 
     def experiment(self, hosts: Mapping[str, str], code: Path = Path()) -> Experiment:
-        """Return the experiment for these devices, whose modules are in the folder ``code``."""
-        config = self.config if self.actors else _with_clients(self.config, list(hosts))
+        """Return the run as an experiment. `hosts` has each actor's device, and `code` the run's modules."""
+        config = self.config
+        if not self.actors:
+            config = _with_clients(config, list(hosts))
         return Experiment(code / f"{self.name}.yaml", config)
 
     def configs(self, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-        """Return the configurations of the actors that take part, in the order of their start."""
-        left_out, configs = set(self.actors) - hosts.keys(), {}
+        """Return the configurations of the actors that take part, in the order of their start.
+
+        `hosts` has the device of each actor. An actor that needs a device and has none is left out.
+        """
+        left_out = set(self.actors) - hosts.keys()
+        ranks = self._ranks(hosts)
+        configs = {}
         for name, config in self.experiment(hosts).complete_configs().items():
-            if name not in left_out:
-                configs[name] = {key: config[key] for key in _KEYS if key in config}
-                configs[name]["relationships"] = {
-                    relationship: [each for each in members if each.actor_name not in left_out]
-                    for relationship, members in config["relationships"].items()
-                }
+            if name in left_out:
+                continue
+            configs[name] = {key: config[key] for key in _KEYS_OF_RUN if key in config}
+            configs[name]["relationships"] = {
+                relationship: [each for each in members if each.actor_name not in left_out]
+                for relationship, members in config["relationships"].items()
+            }
+            if name in ranks:
+                configs[name]["roles"] = _with_shuffling_of(ranks[name], config["roles"])
         return configs
 
     def configs_for(self, machine: str, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-        """Return the configurations of one machine. Without ``hosts``, all that it might get."""
-        device = "device" if machine == HUB else machine
-        hosts = hosts or dict.fromkeys(self.actors or [device], device)
+        """Return the configurations of one machine's actors. Without `hosts`, all that it might get."""
+        if not hosts:
+            device = "device" if machine == HUB else machine
+            hosts = dict.fromkeys(self.actors or [device], device)
         return {name: each for name, each in self.configs(hosts).items() if hosts.get(name, HUB) == machine}
+
+    def seed_name(self, actor: str, hosts: Mapping[str, str]) -> str:
+        """Return the name of the simulated actor whose random numbers an actor of this run draws."""
+        ranks = self._ranks(hosts)
+        if actor not in ranks:
+            return actor
+        return f"client{ranks[actor] + 1}"
+
+    def _ranks(self, hosts: Mapping[str, str]) -> dict[str, int]:
+        """Return each site's position from 0 in the order of their names, or `{}` without `seeds_by_rank`."""
+        if not self.seeds_by_rank:
+            return {}
+        from roleml.library.data.folder_layout import in_natural_order  # needs NumPy, as such a run does
+
+        return {name: rank for rank, name in enumerate(in_natural_order(set(hosts)))}
 
 
 @dataclass(frozen=True)
 class Submission:
-    """An encoded study, with its signature if it has one."""
+    """An encoded study, with its signature if it has one, and the files of its weights."""
 
     content: bytes
     signature: bytes = b""
+    weights: dict[str, bytes] = field(default_factory=dict, repr=False, compare=False)
 
     @staticmethod
-    def of(study: Study, key_file: Path | None = None) -> Submission:
-        content = _encoded(asdict(study))
-        return Submission(content, sign(content, key_file) if key_file else b"")
+    def of(
+        study: Study, key_file: Path | None = None, weights: Mapping[str, bytes] | None = None
+    ) -> Submission:
+        """Encode a study with the checksums of its weights, and sign it if there is a private key."""
+        weights = dict(weights or {})
+        fields = asdict(replace(study, weight_checksums=_checksums(weights)))
+        if study.needs:
+            fleet = study.config.get("fleet") or {}
+            fields["config"]["fleet"] = {**fleet, _FOR_EARLIER_VERSIONS + ", ".join(study.needs): True}
+        content = _encode(fields)
+        if key_file is None:
+            return Submission(content, b"", weights)
+        return Submission(content, sign(content, key_file), weights)
 
     @staticmethod
     def unpack(packed: bytes) -> Submission:
         """Undo `pack`, and check the form. Nothing is imported. Raises ValueError for an invalid one."""
-        if len(packed) > MOST_BYTES:
-            raise ValueError(f"a run may have {MOST_BYTES >> 20} MiB of settings and code")
         try:
-            submission = from_mapping(Submission, _decoded(packed))
+            submission = from_mapping(Submission, _decode(packed))
+            submission.check_size()
             study = submission.study
         except CommandError as error:
             raise ValueError(str(error)) from error
         except (DecodeError, TypeError) as error:
             raise ValueError(f"this is not a submission: {error}") from error
-        validate_run_spec_template(study.config)  # which refuses short forms, whose expansion runs code
-        profiles = [
-            each for key in study.config if key.startswith("profiles") for each in study.config[key] or ()
-        ]
-        if sum(each.get("count") or 1 for each in profiles) > MOST_ACTORS:
-            raise ValueError(f"a submitted run may have at most {MOST_ACTORS} actors")
-        if (
-            any(Path(name).is_absolute() or ".." in Path(name).parts for name in (*study.files, *study.used))
-            or "/" in study.name
-        ):
-            raise ValueError("a file of the run is outside of its folder")
+        if len(packed) > MOST_BYTES + sum(map(len, submission.weights.values())):
+            raise ValueError(f"a run may have {MOST_BYTES >> 20} MiB of settings and code")
+        _check_study(study)
+        if _checksums(submission.weights) != study.weight_checksums:
+            raise ValueError("the weights are not those with which the run was submitted")
         return submission
 
+    def check_size(self) -> None:
+        """Raise CommandError if the code or the weights exceed their limit."""
+        if len(self.content) > MOST_BYTES:
+            raise CommandError(
+                f"a run may have {MOST_BYTES >> 20} MiB of settings and code; install the code on the devices"
+            )
+        if sum(map(len, self.weights.values())) > MOST_WEIGHT_BYTES:
+            raise CommandError(
+                f"a run may have {MOST_WEIGHT_BYTES >> 30} GiB of weights; let a function of your module "
+                "load the frozen ones at each site"
+            )
+
     def pack(self) -> bytes:
-        return _encoded(asdict(self))
+        """Return the submission as it is sent and stored."""
+        fields: dict[str, Any] = {"content": self.content, "signature": self.signature}
+        if self.weights:
+            fields["weights"] = self.weights
+        return _encode(fields)
 
     @cached_property
     def study(self) -> Study:
-        return from_mapping(Study, _decoded(self.content))
+        """The decoded content."""
+        study = from_mapping(Study, _decode(self.content))
+        if study.needs and isinstance(study.config.get("fleet"), dict):
+            study.config["fleet"].pop(_FOR_EARLIER_VERSIONS + ", ".join(study.needs), None)
+        return study
 
     @cached_property
     def digest(self) -> str:
+        """A hash that identifies this submission in queues, records and approvals."""
         return hashlib.sha256(self.content + self.signature).hexdigest()[:32]
+
+
+def name_of_weights(contents: Iterable[bytes]) -> str:
+    """Return the name for a file or folder in `Submission.weights`, which is a hash of its contents."""
+    digest = hashlib.sha256()
+    for content in contents:
+        digest.update(content)
+    return digest.hexdigest()[:32]
+
+
+def _checksums(files: Mapping[str, bytes]) -> dict[str, str]:
+    """Return the SHA-256 of each file, by its name."""
+    return {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}
+
+
+def _check_study(study: Study) -> None:
+    """Raise ValueError if a study needs a later version, is malformed, or has a file outside its folder."""
+    unknown = [feature for feature in study.needs if feature not in FEATURES]
+    if unknown:
+        raise ValueError(_FOR_EARLIER_VERSIONS + ", ".join(unknown))
+    validate_run_spec_template(study.config)  # which refuses short forms, whose expansion runs code
+    actor_count = 0
+    for key, profiles in study.config.items():
+        if key.startswith("profiles"):
+            actor_count += sum(profile.get("count") or 1 for profile in profiles or ())
+    if actor_count > MOST_ACTORS:
+        raise ValueError(f"a submitted run may have at most {MOST_ACTORS} actors")
+    paths = [Path(name) for name in (*study.files, *study.used)]
+    leaves_folder = any(path.is_absolute() or ".." in path.parts for path in paths)
+    if leaves_folder or "/" in study.name or not all(map(WEIGHTS_NAME.fullmatch, study.weight_checksums)):
+        raise ValueError("a file of the run is outside of its folder")
+
+
+def _with_shuffling_of(client: int, roles: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a site's roles, whose training data are shuffled like those of a simulated client."""
+    for name, role in list(roles.items()):
+        if value_at(role, "impl", "dataset", "constructor") == "data":
+            roles = replaced(roles, (name, "impl", "dataset", "constructor_args", SHUFFLED_AS), client)
+    return roles
 
 
 def _with_clients(config: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
     """Replace the numbered clients of the short form, and their pattern, by the devices."""
     others = [each for each in config["profiles"] if each["name"] != "client"]
-    resolved = _resolved(config, CLIENTS, dict.fromkeys(names, ()))
+    resolved = _resolve_placeholders(config, CLIENTS, dict.fromkeys(names, ()))
     return {**resolved, "profiles": [*({"name": name} for name in names), *others]}
 
 
-def _resolved(value: Any, start: str, devices: Mapping[str, Sequence[str]]) -> Any:
+def _resolve_placeholders(value: Any, start: str, devices: Mapping[str, Sequence[str]]) -> Any:
     """Replace the placeholders that begin with `start`, given the labels of each device."""
     if isinstance(value, Mapping):
         return {
-            _resolved(key, start, devices): _resolved(each, start, devices) for key, each in value.items()
+            _resolve_placeholders(key, start, devices): _resolve_placeholders(each, start, devices)
+            for key, each in value.items()
         }
     if isinstance(value, list):
-        return [_resolved(each, start, devices) for each in value]
+        return [_resolve_placeholders(each, start, devices) for each in value]
     if not isinstance(value, str) or not value.startswith(start):
         return value
     pattern, slash, role = value.partition("/")
     return (ClientNames.resolved(pattern, devices) or pattern) + slash + role
 
 
-def _encoded(value: Any) -> bytes:
+def _encode(value: Any) -> bytes:
+    """Serialise plain data, without pickle."""
     return bytes(Codec().encode(value).to_frame())
 
 
-def _decoded(frame: bytes) -> Any:
+def _decode(frame: bytes) -> Any:
+    """Undo `_encode`. Raise CommandError if the content has a later format."""
     return checked_content(Codec().decode(Body.from_frame(frame)), "the submission")

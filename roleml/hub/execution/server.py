@@ -23,7 +23,7 @@ from roleml.experiments.unfinished import check_finished
 from roleml.hub.common.checksums import changed_data_warning, site_checksum
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import RECORDER, Study
-from roleml.hub.execution.journal import data_checksums, last_entries
+from roleml.hub.execution.journal import data_checksums, data_set_names, last_entries
 from roleml.hub.execution.supervisor import Job
 from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
@@ -33,7 +33,7 @@ from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.runs.folder import RUN
-from roleml.runs.place import AT_HUB, SITE_CHECKSUMS
+from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
@@ -41,7 +41,8 @@ from roleml.shared.collections.nested import value_at
 STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
 #: that no longer waits for all devices takes the second time.
-RECORDER_S, HURRIED_S = 60.0, 5.0
+RECORDER_S = 60.0
+HURRIED_S = 5.0
 #: The time for the last lines of the logs, which actors send in batches.
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
 #: the key in the details of a run for the sites whose data have changed during it
@@ -55,7 +56,9 @@ class Server(ExitStack):
 
     def __init__(self, study: Study, job: Job, code: Path) -> None:
         super().__init__()
-        self._study, self._assignment, self._folder = study, job.assignment, Path(job.results)
+        self._study = study
+        self._assignment = job.assignment
+        self._folder = Path(job.results)
         self._experiment = study.experiment(job.assignment.hosts, code)
         self._actors: Mapping[str, Actor] = {}
         self._secret = job.secret
@@ -67,15 +70,17 @@ class Server(ExitStack):
         """Return the configurations of the hub's actors, in which the first element `model` is saved."""
         for name, config in configs.items():
             for role, spec in config["roles"].items():
-                if (model := value_at(spec, "impl", "model")) is not None:
+                model = value_at(spec, "impl", "model")
+                if model is not None:
                     if not value_at(model, "serializer_destination"):
                         model = saved_in(self._folder, model)
                     return dict(replaced(configs, (name, "roles", role, "impl", "model"), model))
         return dict(configs)
 
     def begin(self, actors: Mapping[str, Actor], configs: Mapping[str, Any]) -> None:
-        """Take over the actors of this process, which are built from `configs` but not started."""
-        study, assignment = self._study, self._assignment
+        """Open the run's folder, and take charge of the hub's actors, which are built but not started."""
+        study = self._study
+        assignment = self._assignment
         # The hub has judged only the roles of its own actors, so the lifecycle gets no other paths or names.
         roles = {name: config["roles"] for name, config in configs.items()}
         own = {"roles": roles, "experiment": {"seed": self._experiment.seed}}
@@ -89,12 +94,13 @@ class Server(ExitStack):
             continues=(self._folder / RUN).exists(),
             modules={name: study.files[file] for name, file in study.used.items()} or None,
         )
-        self._run, self._actors = self.enter_context(run), actors
+        self._run = self.enter_context(run)
+        self._actors = actors
         (self._folder / LOGS).touch()  # even if no line of a log arrives
         self.push(self._store_outcome)
         for actor in reversed(list(actors.values())):
             self.callback(actor.stop, STOP_S)
-        self.push(self._end_early)
+        self.push(self._keep_best_model_if_stopped)
         conductor_of(actors[CONDUCTOR])
         for role in (role for actor in actors.values() for role in actor.roles.values()):
             if not assignment.waits and isinstance(role, _WAITING) and role.wait_for_lost is None:
@@ -103,43 +109,50 @@ class Server(ExitStack):
                 role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
 
     def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
+        """Record in a run's metadata its number, submitter and devices, and the hub's data checksum."""
         assignment = self._assignment
-        run.name, run.command = self._study.name, f"roleml submit {self._experiment.path.name}"
+        run.name = self._study.name
+        run.command = f"roleml submit {self._experiment.path.name}"
         run.details.pop(BEST_SO_FAR, None)
         run.details[AT_HUB] = {
             "number": assignment.number,
             "owner": assignment.owner,
             "devices": assignment.hosts,
         }
-        if (checksum := site_checksum(configs, self._secret)) is not None:
+        checksum = site_checksum(configs, self._secret)
+        if checksum is not None:
             _record_checksums(run, {HUB: checksum})
 
     def record(self, on_progress: OnProgress) -> Recording:
+        """Start the recorder, which writes the metrics and logs of all actors into the run's folder."""
         return self.enter_context(
             Recording("embedded://", self._folder, name=RECORDER, on_progress=on_progress)
         )
 
     def conduct(self, recording: Recording, configs: Mapping[str, Any]) -> None:
-        """Execute the commands, once all actors have started."""
+        """Execute the run's commands, and collect its outcome. All actors in `configs` must have started."""
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
         conductor = conductor_of(self._actors[CONDUCTOR])
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         recording.follow(configs, timeout_s)
         recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
-        self._ask_for_checksums(conductor, recording.actor.reports_of(self._assignment.hosts))
+        self._record_site_data(conductor, recording.actor.reports_of(self._assignment.hosts))
         outcome = conduct(self._experiment, conductor, roles)
         time.sleep(LAST_LOGS_S)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
         needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
         check_finished({name: each for name, each in answers.items() if name in needed})
-        self._ask_for_checksums(conductor, answers)
-        sent, warnings = total_in(answers), logged_warnings.texts()
-        if changed := self._run.details.get(_CHANGED):
+        self._record_site_data(conductor, answers)
+        sent = total_in(answers)
+        warnings = logged_warnings.texts()
+        changed = self._run.details.get(_CHANGED)
+        if changed:
             warnings.append(changed_data_warning(changed))
         if not self._assignment.waits:
             warnings.append("some rounds went on without devices that had failed or were away")
-        if missing := sorted(set(self._study.actors) - configs.keys()):
+        missing = sorted(set(self._study.actors) - configs.keys())
+        if missing:
             warnings.append(f"there was no device for {', '.join(missing)}")
         self._outcome = replace(
             outcome,
@@ -157,14 +170,17 @@ class Server(ExitStack):
         elif BEST_SO_FAR in self._run.details and self._study.predictor is not None:
             save_predictor(self._judged, self._folder, self._study.predictor)
 
-    def _ask_for_checksums(self, asker: Role, reports: Mapping[str, Any]) -> None:
-        """Record the checksums of the devices that have answered with a report."""
+    def _record_site_data(self, asker: Role, reports: Mapping[str, Any]) -> None:
+        """Ask the devices that have sent status `reports` for the names and checksums of their data."""
         hosts = self._assignment.hosts
-        found = data_checksums(asker, [name for name in hosts if isinstance(reports.get(name), dict)])
+        online = [name for name in hosts if isinstance(reports.get(name), dict)]
+        data_sets = {hosts[name]: names for name, names in data_set_names(asker, online).items()}
+        self._run.details[SITE_DATA_SETS] = self._run.details.get(SITE_DATA_SETS, {}) | data_sets
+        found = data_checksums(asker, online)
         _record_checksums(self._run, {hosts[name]: checksum for name, checksum in found.items()})
         self._run.save()
 
-    def _end_early(self, _: object, error: object, *__: object) -> None:
+    def _keep_best_model_if_stopped(self, _: object, error: object, *__: object) -> None:
         """If the run is stopped, end the roles that would wait for its devices, and keep the best model."""
         if not isinstance(error, KeyboardInterrupt):
             return
@@ -176,8 +192,10 @@ class Server(ExitStack):
                 actor.cancel_tasks_of(name)
             for role in actor.roles.values():
                 with actor.ctx.activate():
-                    if isinstance(result := leave_best_so_far(role), dict):
-                        self._run.result, self._run.details[BEST_SO_FAR] = result, True
+                    result = leave_best_so_far(role)
+                if isinstance(result, dict):
+                    self._run.result = result
+                    self._run.details[BEST_SO_FAR] = True
             for name in busy:
                 actor.discard_role(name)
 
@@ -185,5 +203,6 @@ class Server(ExitStack):
 def _record_checksums(run: Run, found: Mapping[str, str]) -> None:
     """Keep the first checksum of each site, and the names of the sites that have another one later."""
     first = run.details[SITE_CHECKSUMS] = {**found, **run.details.get(SITE_CHECKSUMS, {})}
-    if changed := {site for site, checksum in found.items() if checksum != first[site]}:
+    changed = {site for site, checksum in found.items() if checksum != first[site]}
+    if changed:
         run.details[_CHANGED] = sorted({*changed, *run.details.get(_CHANGED, ())})

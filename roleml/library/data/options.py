@@ -230,8 +230,8 @@ class ReadOptions:
     reader: Annotated[
         Any,
         Option(
-            "your class or function that gets each path of the data, and returns a dataset, a loader, arrays, "
-            "or a pair of them for training and testing",
+            "your class or function that gets each path of the data, and returns a dataset, a loader, "
+            "arrays, or a pair of them for training and testing",
             group=HelpGroup.READING,
             for_statistics=True,
             python_type="str | Callable[..., Any]",

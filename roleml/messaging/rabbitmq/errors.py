@@ -157,7 +157,7 @@ def _reason(url: BrokerURL, error: BaseException) -> str:
 
 def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
     """Suggest the setting `proxy` if a direct connection has failed, and the environment names a proxy."""
-    has_variable = os.environ.get("https_proxy") or os.environ.get("HTTPS_PROXY")  # noqa: SIM112
+    has_variable = os.environ.get("https_proxy") or os.environ.get("HTTPS_PROXY")
     if url.proxy is not None or url.scheme != "amqps" or not has_variable or not may_pass(error):
         return ""
     return (

@@ -21,7 +21,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import Assignment, CheckIn
 from roleml.hub.common.record import Line, Record
-from roleml.hub.common.submission import Study, Submission, _encoded
+from roleml.hub.common.submission import Study, Submission, _encode
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.budget import Charge, Ledger
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_device_keys, read_settings
@@ -173,8 +173,8 @@ def test_a_running_device_stops_its_work_when_a_later_version_adds_to_its_record
 
 
 def test_a_submission_of_a_later_format_is_not_unpacked() -> None:
-    later_study = Submission(_encoded({**asdict(STUDY), "format": 2})).pack()
-    later_wrapping = _encoded({**asdict(Submission.of(STUDY)), "format": 2})
+    later_study = Submission(_encode({**asdict(STUDY), "format": 2})).pack()
+    later_wrapping = _encode({**asdict(Submission.of(STUDY)), "format": 2})
     for packed in (later_study, later_wrapping):
         with pytest.raises(ValueError, match=f"the submission {LATER}"):
             Submission.unpack(packed)

@@ -1,0 +1,240 @@
+"""The steps from the options of a run to its submission, for `roleml submit` and for `hub=` in Python.
+
+All sites must encode their samples in the same way. If the submitter's machine cannot tell how, a first run
+asks the sites: a *study* of their tables, or a *survey* of the samples that a reader returns.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml.core.builders.errors import ConfigError
+from roleml.experiments.short_form.options import FEDERATED, form_of
+from roleml.experiments.short_form.testing import unused_options_note
+from roleml.experiments.short_form.trees_and_statistics import uses_columns
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.downloads import RunCopy
+from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.reader_format import common_format, last_simulation, survey_submission
+from roleml.hub.at_user.schema_study import (
+    OWN_SCHEMA,
+    has_noise,
+    schema_from_study,
+    secure_sum_threshold,
+    study_options,
+)
+from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
+from roleml.hub.at_user.watching import Say, watch
+from roleml.hub.common.messages import DeviceView, RunView
+from roleml.hub.common.submission import NoSampleError, Submission
+from roleml.hub.site_rules.proposal import readings_in
+from roleml.library.conductor.helpers import match_actors
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.options import OPTIONS
+from roleml.runs.run import Run
+from roleml.runs.statistics.result import Statistics
+from roleml.shared.usage import CommandError
+
+
+class Preparation:
+    """The submission of a section `federated` or `statistics`. Call `check`, and then `complete`.
+
+    Args:
+        say: shows notes, and the progress of a first run.
+        study: the value of `--study`: the number of an earlier study, 0 for a new one, or None.
+    """
+
+    def __init__(self, draft: Draft, say: Say, study: int | None = None) -> None:
+        self._draft = draft
+        self._say = say
+        self._study = study
+        self._submission: Submission | None = None
+        self._survey: Submission | None = None
+        #: the final state of the study or survey, if there was one
+        self.first_run: RunView | None = None
+
+    def check(self) -> None:
+        """Do all that needs no hub, and show the notes. Raise CommandError or ConfigError for a mistake."""
+        draft = self._draft
+        options = draft.options
+        if self._study is None:
+            self._submission = _submission_unless_no_sample(draft)
+        if self._study is None and self._submission is None and options.get("reader"):
+            simulation = last_simulation(options)
+            if simulation is None:
+                self._survey = survey_submission(draft)
+            else:
+                folder = os.path.relpath(simulation.folder)
+                self._say(f"note: the shape and the classes of the samples are those simulated in {folder}")
+                self._submission = replace(draft, sample=simulation.details[OPTIONS]["data"]).submission()
+        notes = [simulation_only_note(form_of(draft.config), options)]
+        if options.get("test_only"):
+            notes.append(unused_options_note(options))
+        for note in filter(None, notes):
+            self._say(f"note: {note}")
+
+    def complete(self, client: HubClient) -> Submission | None:
+        """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
+        if self._submission is not None:
+            return self._with_all_categories(client, self._submission)
+        if self._survey is not None:
+            return self._after_survey(client, self._survey)
+        schema = self._schema_from_sites(client, self._draft)
+        if schema is None:
+            self._say(
+                "the study has not finished, so nothing is trained; remove the cause, and submit again",
+                f"to do without a study, {OWN_SCHEMA}",
+            )
+            return None
+        return self._draft.with_options(schema=schema).submission()
+
+    def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
+        """Ask the sites for the format of a reader's samples, and return the training for that format."""
+        number = _queue_first_run(client, survey)
+        self._say(
+            f"run {number} asks the sites for the shape of their samples; the training follows it",
+            f"to do without this run, simulate the training first, or {SAMPLE_ADVICE}",
+        )
+        result = self._wait_for_result(client, number, f"to end it: roleml stop {number}")
+        if result is None:
+            return None
+        surveyed = common_format(result["formats"])
+        classes = surveyed.schema["classes"]
+        if surveyed.schema["task"] == "classification" and not self._draft.options.get("classes"):
+            self._say(f"note: the classes are the labels from 0 to {classes[-1]}; else set 'classes'")
+        return replace(self._draft, surveyed=surveyed).submission()
+
+    def _with_all_categories(self, client: HubClient, submission: Submission) -> Submission:
+        """Replace the categories of the submitter's sample by those of all sites, from a study.
+
+        If no study can find them, warn, and return the submission as it is.
+        """
+        draft = self._draft
+        if not submission.study.short or draft.options.get("schema") or draft.options.get("start_from"):
+            return submission
+        readings = readings_in(submission.study.config["roles"])
+        own: dict[str, Any] = next((each["schema"] for each in readings if each.get("schema")), {})
+        if all(column["kind"] != "category" for column in own.get("inputs", ())):
+            return submission
+        reason = _reason_against_study(client, draft)
+        if not reason:
+            if not draft.options.get("target"):
+                draft = draft.with_options(target=own["target"])
+            try:
+                schema = self._schema_from_sites(client, draft)
+                if schema is not None:
+                    return draft.with_options(schema=schema).submission()
+                reason = "the study has not finished"
+            except CommandError as error:
+                reason = str(error)
+        self._say(f"warning: categories that your data lack count as missing, since {reason}")
+        return submission
+
+    def _schema_from_sites(self, client: HubClient, draft: Draft) -> dict[str, Any] | None:
+        """Return the option `schema` from a study of the sites' tables, or None if the study fails."""
+        _check_study_fits(draft, is_requested=self._study is not None)
+        number = self._study
+        if not number:
+            min_count = max((site.min_count for site in _matching_sites(client, draft)), default=1)
+            study = draft.as_study(study_options(draft.options, min_count))
+            number = _queue_first_run(client, study.submission())
+            self._say(
+                f"run {number} is a study of the devices' columns, categories and scales; the training "
+                "follows it"
+            )
+        to_continue = f"to continue, add --study {number}"
+        to_reuse = f"; to use it again, add --study {number}"
+        if draft.from_python:
+            to_continue = f"to end it: roleml stop {number}"
+            to_reuse = ""
+        result = self._wait_for_result(client, number, to_continue)
+        if result is None:
+            return None
+        statistics = Statistics.of(result, Path())
+        if statistics is None:
+            raise CommandError(f"run {number} is not a study; for a new one, write --study without a number")
+        schema = schema_from_study(statistics.study, draft.options)
+        sites = ", ".join(statistics.study["clients"])
+        inputs = ", ".join(column["name"] for column in schema["inputs"])
+        self._say(f"the study of {sites} gives the inputs {inputs}{to_reuse}")
+        return schema
+
+    def _wait_for_result(self, client: HubClient, number: int, after_interruption: str) -> Any:
+        """Watch a study or survey, and return its result, or None if it does not finish."""
+        try:
+            self.first_run = watch(client, number, self._say)
+        except KeyboardInterrupt:
+            self._say(f"the study goes on, and the training is not submitted; {after_interruption}")
+            raise
+        if self.first_run.state != "finished":
+            return None
+        with tempfile.TemporaryDirectory() as folder:
+            RunCopy(client, number, Path(folder), [".json"]).update(self.first_run)
+            return Run.read(Path(folder)).result or {}
+
+
+def _submission_unless_no_sample(draft: Draft) -> Submission | None:
+    """Return a draft's submission, or None if that needs a sample of the data, which this machine lacks."""
+    try:
+        return draft.submission()
+    except ConfigError as error:
+        if not isinstance(error.__cause__, NoSampleError):
+            raise
+        return None
+
+
+def _queue_first_run(client: HubClient, submission: Submission) -> int:
+    """Queue a study or survey, and return its number. Raise MsgConnectionError if the hub is offline."""
+    number = client.submit(submission)
+    if number is None:
+        raise MsgConnectionError("the hub is offline, so the study cannot begin; submit the run again later")
+    return number
+
+
+def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
+    """Raise CommandError if a training must not take its schema from a study of the sites' tables."""
+    options = draft.options
+    if FEDERATED not in draft.config or uses_columns(draft.config) or not options.get("data"):
+        raise CommandError("--study is for a section 'federated' with 'data'; trees and statistics need none")
+    if options.get("schema"):
+        raise CommandError("the run has its own 'schema'; remove that option, or --study")
+    if is_requested and options.get("start_from"):
+        raise CommandError("the model of 'start_from' keeps its own columns and scales; remove --study")
+    if not is_requested and has_noise(options):
+        raise CommandError(
+            "this run has noise, and a study of the devices would reveal exact means without it. To allow "
+            "that, add --study; else add 'schema: !include schema.json', and make that file from public or "
+            "invented rows: roleml data SAMPLE --json"
+        )
+
+
+def _reason_against_study(client: HubClient, draft: Draft) -> str:
+    """Return the reason not to start a study that the user has not asked for, or "" if there is none."""
+    advice = "; --study finds those of all devices"
+    if draft.from_python:
+        advice = "; list all of them in 'types'"
+    if has_noise(draft.options):
+        return f"a study has no noise{advice}"
+    if draft.options.get("script") or draft.options.get("model") != "mlp":
+        return f"your model may need this number of inputs{advice}"
+    try:
+        online = sum(site.state in ("free", "busy") for site in _matching_sites(client, draft))
+    except MsgConnectionError:
+        return "the hub is offline"
+    if online < max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options)):
+        return f"too few devices are online{advice}"
+    return ""
+
+
+def _matching_sites(client: HubClient, draft: Draft) -> list[DeviceView]:
+    """Return the hub's devices whose names and labels fit a draft's section `fleet`."""
+    fleet = draft.fleet
+    return [
+        site
+        for site in client.overview().devices
+        if match_actors([site.name], fleet.devices) and set(fleet.labels) <= set(site.labels)
+    ]

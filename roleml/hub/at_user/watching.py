@@ -1,0 +1,65 @@
+"""The progress of a submitted run, as lines for its submitter."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from time import monotonic
+from typing import Protocol
+
+from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.downloads import RunWarnings
+from roleml.hub.common.messages import OPEN, RunView
+from roleml.hub.common.status_text import explain_state, progress_cells
+from roleml.messaging.exceptions import MsgConnectionError
+
+#: The interval at which the logs of a run are searched for new warnings.
+LOGS_S = 2.0
+
+
+class Say(Protocol):
+    """A function that shows a message to the submitter: its first line, and details below it."""
+
+    def __call__(self, *lines: str) -> None: ...
+
+
+def watch(client: HubClient, number: int, say: Say) -> RunView:
+    """Show each change of a run, its warnings, and the sites that it waits for. Return its final state."""
+    view = None
+    shown_status: object = ()
+    shown_position = ""
+    logs_due_s = 0.0
+    with tempfile.TemporaryDirectory() as folder:
+        warnings = RunWarnings(client, number, Path(folder))
+        for view in client.follow(number):
+            if view is None:
+                if shown_status is not None:
+                    say("the hub is offline; the run continues when it is back")
+                shown_status = None
+                continue
+            # the warnings of a failed run would repeat its error
+            if view.state != "failed" and (view.state not in OPEN or monotonic() > logs_due_s):
+                with suppress(MsgConnectionError):  # the next turn says so
+                    for line in warnings.read_new(view):
+                        say(line)
+                logs_due_s = monotonic() + LOGS_S
+            status = (view.state, view.reason, view.present, view.hanging, view.refusals, view.undecided)
+            if status != shown_status or view.position != shown_position:
+                say(*_progress_lines(view, explains=status != shown_status))
+            shown_status = status
+            shown_position = view.position
+    assert view is not None
+    return view
+
+
+def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
+    """Return a line with a run's state and position. With `explains`, add the causes of a delay or error."""
+    head = "  ".join(filter(None, [view.state, *progress_cells(view)]))
+    is_unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
+    if not (explains and is_unusual):
+        return [head]
+    details = explain_state(view, warnings=view.state == "failed")
+    if view.reason and head == view.state:  # the first detail begins with the state
+        return details
+    return [head, *details]

@@ -1,0 +1,34 @@
+"""A site's own scores in the test of a model, which its owner can read even if only their sum leaves."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from roleml.core.role.base import Role
+from roleml.hub.common.messages import Assignment
+from roleml.library.models.elements import is_instance_by_name
+from roleml.runs.json_values import plain
+from roleml.shared.replacing import replace_text
+
+
+def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -> None:
+    """Let a role that tests a model write its scores to `scores/run-NUMBER.json` in the site's folder."""
+    for role in roles:
+        if is_instance_by_name(role, "roleml.library.testing.roles", "ModelTester"):  # which needs NumPy
+            tester: Any = role
+            tester.on_scores = partial(_write_scores, site_folder / "scores" / f"run-{run.number}.json")
+
+
+def _write_scores(file: Path, scores: Mapping[str, Any]) -> None:
+    """Store a site's scores, and name them and their file in the site's own log."""
+    file.parent.mkdir(exist_ok=True)
+    replace_text(file, json.dumps(plain(scores), indent=1) + "\n")
+    main = [
+        f"{name} {value:.4g}" for name, value in scores.items() if type(value) is float and "." not in name
+    ]
+    sys.stderr.write(f"this site's own scores: {', '.join(main)}; see {file}\n")  # a logger would send them

@@ -1,0 +1,41 @@
+"""A site's rules for two options of a run: `reader`, the submitter's code for the data, and `test_only`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
+from roleml.hub.site_rules.settings import DeviceSettings
+
+#: the role that tells the submitter the shape of a reader's samples, and the number of their classes
+FORMAT_DESCRIBER = "roleml.hub.execution.format_survey.FormatDescriber"
+READER_SEES_ALL = "cannot hold for a 'reader', which would see the whole file; let RoleML read the table"
+
+
+def only_describes_format(run: Proposal) -> bool:
+    """Return True if the site would only describe the format of its samples, which has no values to sum."""
+    return bool(run.own) and all(class_of(role) == FORMAT_DESCRIBER for role in run.own)
+
+
+def objections_to_exact_answers(run: Proposal) -> Iterator[str]:
+    """Yield the objection of a rule that needs noise, if the run asks for answers that cannot have any."""
+    if any(is_class(role, "tester") for role in run.own):
+        yield "allows no exact scores, so this site cannot test a model; leave it out with 'devices' in 'fleet'"
+
+
+def with_required_sum(roles: Sequence[Any], settings: DeviceSettings) -> list[Any]:
+    """Return a site's roles with the secure sum that a test uses there, even if the run has not asked for it.
+
+    The role `tester` insists on that sum by itself, at a site with signing keys or a rule that requires it.
+    """
+    requires_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
+    if not requires_sum or not all(isinstance(role, dict) and is_class(role, "tester") for role in roles):
+        return list(roles)
+    completed = []
+    for role in roles:
+        options = options_of(role)
+        completed.append(
+            {**role, "options": {**options, "updates": options.get("updates") or ["secure-sum"]}}
+        )
+    return completed
