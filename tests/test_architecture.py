@@ -26,8 +26,8 @@ LAYERS = [
     "hosting",
     "experiments",
     "simulation",
-    "federated",
     "hub",
+    "federated",
     "cli",
 ]
 CORE_LAYERS = ["context", "role", "actor", "builders"]

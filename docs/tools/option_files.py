@@ -45,7 +45,8 @@ and type checkers find wrong names and types. Both functions also take `output`,
 `quiet`, which prints only warnings.
 
 `roleml compare` treats runs as repetitions if they differ only in their seed, or in options that are marked
-*not compared*.
+*not compared*. With `hub`, a run takes place [on real sites](../deploy/from-python.md), and a note names its
+options that are marked *only simulated*.
 """
 
 TRAINING_EXAMPLES = {
@@ -170,6 +171,8 @@ def group_sections(record: Record, examples: Mapping[HelpGroup, str]) -> str:
         for name, field in record.fields.items():
             if field.option.group is group:
                 mark = "" if field.option.changes_results else " (*not compared*)"
+                if not field.option.on_sites:
+                    mark += " (*only simulated*)"
                 rows.append(row(name, field.description + mark, field.default, field.option.describe_range()))
         if rows:
             text += section(group.value.capitalize(), examples[group], rows)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from roleml.federated.loading import load
-from roleml.federated.training import Trained, statistics, train
+from roleml.federated.results import Evaluated, Trained
+from roleml.federated.training import attach, evaluate, statistics, train
 from roleml.library.algorithms import Algorithm
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import MissingCodeError
@@ -12,11 +13,14 @@ from roleml.runs.statistics.result import Statistics
 
 __all__ = [
     "Algorithm",
+    "Evaluated",
     "MissingCodeError",
     "Predictor",
     "Statistics",
     "Trained",
+    "attach",
     "client",
+    "evaluate",
     "load",
     "rounds",
     "statistics",

@@ -316,10 +316,10 @@ class Overview:
         else:
             chosen = "the last model"
         if self.before:
-            yield "before", f"{_format_scores(self.before, '')} on the test part"
+            yield "before", f"{format_scores(self.before, '')} on the test part"
         prefix, scores = self._headline_scores(result)
         yield "result", f"{scores}, with {chosen}"
-        yield from _own_model_lines(result)
+        yield from own_model_lines(result)
         data = self.plan.data
         if value_at(self.experiment.short, "roles"):  # overridden roles may have other data
             data = None
@@ -330,7 +330,7 @@ class Overview:
             if baseline:
                 yield (
                     "baseline",
-                    f"{_format_scores(baseline.scores, '')} by always predicting {baseline.answer}",
+                    f"{format_scores(baseline.scores, '')} by always predicting {baseline.answer}",
                 )
             yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
         yield from self._client_spread_lines(result, data)
@@ -364,14 +364,14 @@ class Overview:
         if self.plan.options.script:
             measured_on[CLIENTS] = "as the scripts have reported"
         for prefix, where in measured_on.items():
-            scores = _format_scores(result, prefix)
+            scores = format_scores(result, prefix)
             if scores:
                 return prefix, f"{scores} {where}"
         return None, "not tested"
 
     def _client_spread_lines(self, result: Mapping[str, Any], data: Data | None) -> Iterator[Line]:
         """Yield a summary line with the best, median and worst client's score, if the result has them."""
-        metrics = _metrics_with_spread(result, CLIENTS)
+        metrics = metrics_with_spread(result, CLIENTS)
         if not metrics:
             return
         main_metric = plain_name(self._method.metric or "accuracy")
@@ -384,7 +384,7 @@ class Overview:
             where = "in their last answers"
         else:
             where = "on their own data"
-        yield "clients", f"{plain_name(metric)} {where}: {_format_spread(result, metric)}"
+        yield "clients", f"{plain_name(metric)} {where}: {format_spread(result, metric)}"
 
     def _rare_class_lines(self, data: Data, split: str, outcome: Outcome, per_class: Any) -> Iterator[Line]:
         """Yield a summary line with recall, precision and F1 for each of up to three rare classes.
@@ -411,7 +411,7 @@ class Overview:
             count = scores["samples"][index]
             if count:
                 class_scores = {score: float(scores[score][index]) for score in ("recall", "precision", "f1")}
-                text += f": {_format_scores(class_scores, '')}"
+                text += f": {format_scores(class_scores, '')}"
                 yield "rare class", f"{text}, with {count:,} of them in the {split} part"
             else:
                 yield "rare class", f"{text}, and the {split} part has none of them"
@@ -533,34 +533,34 @@ class Overview:
         return line
 
 
-def _own_model_lines(result: Mapping[str, Any]) -> Iterator[Line]:
+def own_model_lines(result: Mapping[str, Any]) -> Iterator[Line]:
     """Yield the summary lines for runs in which each client ends with its own model, as in gossip.
 
     They say how much these models differ, and how their average scores. Other runs get no lines.
     """
     if DISTANCE not in result:
         return
-    names = _metrics_with_spread(result, "test_")
-    text = f"their weights are {_format_number(result[DISTANCE])} from the mean"
+    names = metrics_with_spread(result, "test_")
+    text = f"their weights are {format_number(result[DISTANCE])} from the mean"
     if names:
         metric = min(names, key=lambda name: not name.endswith("accuracy"))
-        text = f"{plain_name(metric).removeprefix(OWN)}: {_format_spread(result, metric)}; {text}"
+        text = f"{plain_name(metric).removeprefix(OWN)}: {format_spread(result, metric)}; {text}"
     yield "own models", text
-    mean = _format_scores(result, f"test_{MEAN_MODEL}")
+    mean = format_scores(result, f"test_{MEAN_MODEL}")
     if mean:
         yield "mean model", f"{mean} on the test part; this is the model that predicts"
 
 
-def _metrics_with_spread(result: Mapping[str, Any], prefix: str) -> list[str]:
+def metrics_with_spread(result: Mapping[str, Any], prefix: str) -> list[str]:
     """Return the metrics with this prefix for which a run's result has the best and worst client's value."""
     names = [name for name in result if name.startswith(prefix) and name.endswith(".best")]
     return [name.removesuffix(".best") for name in names]
 
 
-def _format_spread(result: Mapping[str, Any], metric: str) -> str:
+def format_spread(result: Mapping[str, Any], metric: str) -> str:
     """Format a metric's range over the clients, as in "best 0.950, median 0.900, worst 0.700"."""
     return ", ".join(
-        f"{end} {_format_number(result[f'{metric}.{end}'])}" for end in ("best", "median", "worst")
+        f"{end} {format_number(result[f'{metric}.{end}'])}" for end in ("best", "median", "worst")
     )
 
 
@@ -628,7 +628,7 @@ def _display_name(value: Any) -> str:
     return name
 
 
-def _format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
+def format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
     """Format the scores whose names begin with a prefix, without it: "accuracy 0.950, loss 0.120".
 
     Details such as `accuracy.worst`, the privacy budget and the metrics of clients' own models are left out.
@@ -640,11 +640,11 @@ def _format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
         name = full_name.removeprefix(prefix)
         has_own_line = name in ("epsilon", MODEL_EPSILON, DISTANCE) or name.startswith((OWN, MEAN_MODEL))
         if "." not in name and not has_own_line:
-            texts.append(f"{name} {_format_number(value)}")
+            texts.append(f"{name} {format_number(value)}")
     return ", ".join(texts)
 
 
-def _format_number(value: float) -> str:
+def format_number(value: float) -> str:
     """Format a score with a precision that suits its size: "12,345", "0.950" or "0.00123"."""
     if abs(value) >= 1000:
         return f"{value:,.0f}"

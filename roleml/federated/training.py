@@ -1,122 +1,190 @@
-"""`federated.train` and `federated.statistics`, which turn their options into a simulation and run it."""
+"""`federated.train`, `evaluate` and `statistics`, which run their options in a simulation or on sites."""
 
 from __future__ import annotations
 
 import inspect
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from roleml.core.builders.value_types import Record
+from roleml.core.builders.value_types import Field, Record, without_empty
 from roleml.experiments.lifecycle import begin_run
-from roleml.experiments.notebook import in_notebook, run_as_html
+from roleml.experiments.notebook import in_notebook
 from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.experiments.validation import validate
-from roleml.federated.keyword_arguments import StatisticsKeywords, TrainKeywords
-from roleml.federated.overview import Overview, rounds_of
+from roleml.federated.keyword_arguments import FilePath, StatisticsKeywords, TrainKeywords
+from roleml.federated.overview import Overview
+from roleml.federated.results import Evaluated, Trained
 from roleml.federated.trees_and_statistics import overview_of
-from roleml.library.prediction.predictor import Predictor
 from roleml.library.recorder.progress import PlainDisplay
+from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
+from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.virtual.caller import require_clock, suggestion
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
 
+    from roleml.federated.on_sites import HubCall
+
 
 #: the options whose values may be samples
 _DATA_OPTIONS = ("data", "test", "validation")
-
-
-class Trained(Predictor):
-    """The result of `train`: the trained model, its metrics and its run folder.
-
-    It predicts like any `Predictor`. `runs.compare` and `start_from` accept it in place of the folder's path.
-    """
-
-    def __init__(self, overview: Overview, outcome: Outcome) -> None:
-        """Collect the metrics of a finished simulation, and load the model that it saved."""
-        assert outcome.run is not None
-        self.folder: Path = outcome.run.folder
-        """The folder with the settings, the metrics, the report and the model."""
-        self.metrics = rounds_of(outcome)
-        """A row for each round that this call has trained, as for `pandas.DataFrame`."""
-        self.result: dict[str, Any] = dict(outcome.result or {})
-        """The metrics of the chosen model, such as `test_accuracy`."""
-        self.before = overview.before
-        """The metrics of a language model on the test part, before the training."""
-        self.data = overview.plan.data
-        """The data, with their `schema`. `data.encode` converts new samples for the model."""
-        self._summary = overview.summary(outcome)
-        model = overview.trained(self.folder)
-        preparation = None if self.data is None else self.data.preparation
-        super().__init__(model, preparation, partial=overview.partial)
-
-    def __fspath__(self) -> str:
-        """Return the path of the run folder, so that this object can be used as a path."""
-        return str(self.folder)
-
-    def __str__(self) -> str:
-        """Return the summary that `train` prints at its end: scores, cost and next steps."""
-        return self._summary
-
-    def __repr__(self) -> str:
-        return f"<Trained in {self.folder}>"
-
-    def _repr_html_(self) -> str:
-        """Return the run as HTML, for display in a Jupyter notebook."""
-        return run_as_html(self._summary, self.folder)
+#: the documentation of the arguments that `train`, `evaluate` and `statistics` have in common
+_COMMON_ARGUMENTS = """\
+    output: the folder of the run; by default a new one in `runs/`.
+    quiet: print only warnings.
+    hub: your invitation to a hub, or its broker's URL. The run then takes place on the hub's sites, and
+        `data` is their name for a data set. Ctrl-C ends only the watching: see `attach`.
+    sign: with `hub`, your private key, which signs your own code; by default `ROLEML_SIGN`.
+    fleet: with `hub`, the keys of the section `fleet`, such as `{"at_least": 3}`.
+    purpose: with `hub`, what the run is for. The sites' owners read it before they approve."""
 
 
 def train(
     model: Any = None,
     data: Any = None,
     *,
-    output: str | os.PathLike[str] | None = None,
+    output: FilePath | None = None,
     quiet: bool = False,
+    hub: FilePath | None = None,
+    sign: FilePath | None = None,
+    fleet: Mapping[str, Any] | None = None,
+    purpose: str | None = None,
     **options: Unpack[TrainKeywords],
 ) -> Trained:
-    """Train a model with simulated clients, and return the run. The given model is not changed.
+    """Train a model with simulated clients or on real sites, and return the run. The model is not changed.
 
     Raises:
         ConfigError: an option is invalid, or does not fit the others, the data or the model. Nothing has run.
         HandlerError: the training failed. The error has the lines of your code, and the run has a report.
+        CommandError: the run cannot travel to the sites, or they have refused it, or it was stopped.
 
     Args:
-        output: the folder of the run; by default a new one in `runs/`.
-        quiet: print only warnings.
     """
+    if options.get("test_only"):
+        raise CommandError("'test_only' is for files and the command line; call federated.evaluate instead")
     experiment = experiment_of(model=model, data=data, **options)
+    if hub is not None:
+        return cast(Trained, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose))
+    _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
     overview, outcome = _run_experiment(experiment, output, quiet)
     return Trained(overview, outcome)
+
+
+def evaluate(
+    run: FilePath,
+    data: Any,
+    model: Any = None,
+    *,
+    output: FilePath | None = None,
+    quiet: bool = False,
+    hub: FilePath | None = None,
+    sign: FilePath | None = None,
+    fleet: Mapping[str, Any] | None = None,
+    purpose: str | None = None,
+    **options: Unpack[TrainKeywords],
+) -> Evaluated:
+    """Test a finished model on all rows of other data, here or on real sites, without training it.
+
+    The data are preprocessed with the model's stored schema. The errors are those of `train`.
+
+    Args:
+        run: the result of `train`, or the folder of a run, its id, or `last`. RoleML runs no code that
+            only a folder names, so a folder needs your own `model`, `loss` and `evaluate` again.
+    """
+    if options.get("start_from") is not None:
+        raise CommandError("'start_from' has no effect on a test, whose model is that of 'run'; remove it")
+    arguments = without_empty({**options, "model": model})
+    if isinstance(run, Trained):
+        arguments = run._model_options | arguments
+    experiment = experiment_of(
+        **arguments | {"data": data, "start_from": find_folder(run), "test_only": True}
+    )
+    if hub is not None:
+        return cast(Evaluated, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose))
+    _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
+    overview, outcome = _run_experiment(experiment, output, quiet)
+    assert outcome.run is not None
+    return Evaluated(outcome.run.folder, outcome.result, overview.summary(outcome))
 
 
 def statistics(
     data: Any,
     *,
-    output: str | os.PathLike[str] | None = None,
+    output: FilePath | None = None,
     quiet: bool = False,
+    hub: FilePath | None = None,
+    sign: FilePath | None = None,
+    fleet: Mapping[str, Any] | None = None,
+    purpose: str | None = None,
     **options: Unpack[StatisticsKeywords],
 ) -> Statistics:
-    """Describe each column of the tables of simulated clients, and find the clients that differ.
+    """Describe each column of the tables of simulated clients or real sites, and find those that differ.
 
     Raises:
         ConfigError: an option is invalid, or the data are not a table. Nothing has run.
+        CommandError: the sites have refused the run, or it was stopped.
 
     Args:
-        output: the folder of the run; by default a new one in `runs/`.
-        quiet: print only warnings.
     """
-    _, outcome = _run_experiment(experiment_of(STUDY, data=data, **options), output, quiet)
+    experiment = experiment_of(STUDY, data=data, **options)
+    if hub is not None:
+        return cast(Statistics, _hub_call(hub, output, quiet).submit(experiment, sign, fleet, purpose))
+    _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
+    _, outcome = _run_experiment(experiment, output, quiet)
     assert outcome.run is not None
     return Statistics(outcome.result["statistics"], outcome.run.folder)
+
+
+def attach(
+    number: int,
+    model: Any = None,
+    *,
+    hub: FilePath,
+    transforms: Any = None,
+    output: FilePath | None = None,
+    quiet: bool = False,
+) -> Trained | Evaluated | Statistics:
+    """Watch a submitted run until it ends, download it, and return what its own call would have returned.
+
+    Args:
+        number: the number of the run at the hub.
+        model: your own model, as you passed it to `train`. See `load` for the models that need none.
+        hub: your invitation to the hub, or its broker's URL.
+        transforms: your own transforms, if the training had any.
+        output: the folder for the run; by default `runs/hub-NUMBER-NAME`.
+        quiet: print only warnings.
+
+    Raises:
+        CommandError: the hub has no such run of yours, or it was refused or stopped.
+        HandlerError: the run has failed.
+        MissingCodeError: the run needs `model` or `transforms`. It is downloaded all the same.
+    """
+    code = without_empty({"model": model, "transforms": transforms})
+    return _hub_call(hub, output, quiet).attach(number, code)
+
+
+def _hub_call(hub: object, output: FilePath | None, quiet: bool) -> HubCall:
+    """Return the object that submits or watches a run, after checking the argument `hub`."""
+    from roleml.federated.on_sites import HubCall  # a simulation starts faster without it
+
+    if not hub or not isinstance(hub, str | os.PathLike):
+        raise CommandError(f"'hub' is {hub!r}; write the path of your invitation, or the broker's URL")
+    return HubCall(os.fspath(hub), None if output is None else Path(output), quiet)
+
+
+def _refuse_without_hub(**arguments: Any) -> None:
+    """Raise CommandError if a simulation has got one of these arguments, which are for real sites."""
+    for name in without_empty(arguments):
+        raise CommandError(f"{name!r} has no effect on a simulation; add 'hub', or remove it")
 
 
 def _run_experiment(
@@ -187,6 +255,8 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
         else:
             section[name] = as_plain(value)
     run_name = STUDY.name if form is STUDY else _default_run_name(section)
+    if section.get("test_only"):
+        run_name = "test" if run_name == "train" else f"{run_name}-test"
     return Experiment(Path(f"{run_name}.yaml").absolute(), {form.name: section})
 
 
@@ -209,18 +279,28 @@ def _is_path_or_fraction(value: Any) -> bool:
     return isinstance(value, str | os.PathLike | int | float)
 
 
-def _document_options(function: Callable[..., Any], form: Record) -> None:
-    """Add each option of `form` to a function's signature and docstring, for `help()` and notebooks."""
+def _document_options(function: Callable[..., Any], fields: Mapping[str, Field]) -> None:
+    """Add each option in `fields` to a function's signature and docstring, for `help()` and notebooks."""
     signature = inspect.signature(function)
     parameters = list(signature.parameters.values())[:-1]
-    for name, field in form.fields.items():
+    for name, field in fields.items():
         if name not in signature.parameters:
             parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=field.default))
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
     function.__annotations__["options"] = "Any"  # `get_type_hints` could not evaluate `Unpack`
-    lines = (f"    {name}: {field.description}." for name, field in form.fields.items())
-    function.__doc__ = "\n".join([inspect.getdoc(function) or "", *lines])
+    lines = (f"    {name}: {field.description}." for name, field in fields.items())
+    function.__doc__ = "\n".join([inspect.getdoc(function) or "", _COMMON_ARGUMENTS, *lines])
 
 
-_document_options(train, TRAINING)
-_document_options(statistics, STUDY)
+def _options_of_tests() -> dict[str, Field]:
+    """Return the options of `train` that `evaluate` uses too, without those that it sets itself."""
+    return {
+        name: field
+        for name, field in TRAINING.fields.items()
+        if field.option.is_used_in_tests and name not in ("start_from", "test_only")
+    }
+
+
+_document_options(train, TRAINING.fields)
+_document_options(evaluate, _options_of_tests())
+_document_options(statistics, STUDY.fields)

@@ -9,9 +9,10 @@ from typing import Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.short_form.options import STUDY, form_of
+from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import Validated
+from roleml.federated.evaluation_overview import EvaluationOverview
 from roleml.federated.overview import Line, Overview, as_table
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.data import Data
@@ -22,7 +23,7 @@ from roleml.runs.statistics.result import Statistics
 
 
 def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
-    """Create the object that writes a run's console summaries: for statistics, trees, or any other model.
+    """Create the object that writes a run's console summaries: for statistics, a test, or a training.
 
     The experiment must come from the options of `train` or `statistics`. `output` is the run folder, if the
     user has chosen one.
@@ -34,6 +35,8 @@ def overview_of(experiment: Validated | Experiment, output: Path | None = None) 
     assert short is not None
     if form_of(short) is STUDY:
         return _StatisticsOverview(experiment, output)
+    if short[FEDERATED].get("test_only"):
+        return EvaluationOverview(experiment, output)
     if uses_columns(short):
         return _TreesOverview(experiment, output)
     return Overview(experiment, output)

@@ -80,6 +80,11 @@ class Option:
     python_type: str | None = None
     """The source text of the type that Python calls may pass, if it is not the annotated type."""
 
+    @property
+    def is_used_in_tests(self) -> bool:
+        """True if a run with `test_only` uses this option."""
+        return self.in_tests == "used" or self.for_statistics
+
     def describe_range(self) -> str:
         """Return the range in words, such as "above 0 and below 1", or "" if there is no range."""
         bounds = {

@@ -32,11 +32,9 @@ _SAVED_TREES = "roleml.library.testing.trees.SavedTrees"
 
 def unused_options_note(options: Mapping[str, Any]) -> str:
     """Return a note that names the options which only concern the training, or "" if none is set."""
-    unused = []
-    for name in without_empty(options):
-        declaration = TRAINING.fields[name].option
-        if declaration.in_tests == "unused" and not declaration.for_statistics:
-            unused.append(repr(name))
+    unused = [
+        repr(name) for name in without_empty(options) if not TRAINING.fields[name].option.is_used_in_tests
+    ]
     if not unused:
         return ""
     return f"a test trains nothing, so it does not use {', '.join(unused)}"

@@ -7,13 +7,15 @@ from collections.abc import Collection
 from contextlib import nullcontext
 from pathlib import Path
 
+from roleml.experiments.outcome import Outcome
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.status_text import plain_error, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
+from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.baselines import baselines_in
-from roleml.runs.folder import RUN, RUNS
+from roleml.runs.folder import OUTCOME, RUN, RUNS
 from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Reader
@@ -133,6 +135,20 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
     RunCopy(client, number, folder).update(view)
     write(folder)
     return view, folder
+
+
+def stored_outcome(run: Run) -> Outcome:
+    """Read the outcome of a downloaded run. A stopped run has only the result of its best model."""
+    metrics = []
+    if (run.folder / RECORD).exists():
+        metrics = [entry.to_row() for entry in RecordReader(run.folder / RECORD).new()]
+    stored = {}
+    if (run.folder / OUTCOME).exists():
+        stored = json.loads((run.folder / OUTCOME).read_bytes())
+    totals = {
+        key: stored.get(key, 0) for key in ("seconds", "actors", "roles", "bytes_sent", "messages_sent")
+    }
+    return Outcome(stored.get("result", run.result), **totals, metrics=metrics, run=run)
 
 
 def result_lines(folder: Path) -> list[str]:

@@ -17,7 +17,7 @@ from roleml.experiments.short_form.options import FEDERATED, form_of
 from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
-from roleml.hub.at_user.downloads import RunCopy
+from roleml.hub.at_user.downloads import RunCopy, stored_outcome
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, last_simulation, survey_submission
 from roleml.hub.at_user.schema_study import (
@@ -174,7 +174,7 @@ class Preparation:
             return None
         with tempfile.TemporaryDirectory() as folder:
             RunCopy(client, number, Path(folder), [".json"]).update(self.first_run)
-            return Run.read(Path(folder)).result or {}
+            return stored_outcome(Run.read(Path(folder))).result or {}
 
 
 def _submission_unless_no_sample(draft: Draft) -> Submission | None:

@@ -21,7 +21,7 @@ def only_describes_format(run: Proposal) -> bool:
 def objections_to_exact_answers(run: Proposal) -> Iterator[str]:
     """Yield the objection of a rule that needs noise, if the run asks for answers that cannot have any."""
     if any(is_class(role, "tester") for role in run.own):
-        yield "allows no exact scores, so this site cannot test a model; leave it out with 'devices' in 'fleet'"
+        yield "allows no exact scores, so it cannot test a model; leave it out with 'devices' in 'fleet'"
 
 
 def with_required_sum(roles: Sequence[Any], settings: DeviceSettings) -> list[Any]:

@@ -57,13 +57,16 @@ def rare_classes(data: Data) -> dict[str, float]:
     if data.schema.task != "classification":
         return {}
     counts = _count_per_class(data, data.targets.y[data.indices("train")])
+    return {data.schema.classes[label]: share for label, share in rare_shares(counts).items()}
+
+
+def rare_shares(counts: Array) -> dict[int, float]:
+    """Return the share of each rare class by its number, the rarest first, given each class's `counts`."""
     shares = counts / max(counts.sum(), 1)
     average_share = 1 / max(int(np.count_nonzero(counts)), 1)
-    order = np.argsort(shares, kind="stable")
+    order = np.argsort(shares, kind="stable").tolist()
     return {
-        data.schema.classes[label]: float(shares[label])
-        for label in order
-        if 0 < shares[label] < _RARE_FRACTION * average_share
+        label: float(shares[label]) for label in order if 0 < shares[label] < _RARE_FRACTION * average_share
     }
 
 

@@ -1,0 +1,39 @@
+"""The console summaries of a simulated run with `test_only`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from typing import Any
+
+from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.testing import unused_options_note
+from roleml.federated.overview import Line, Overview, as_table
+from roleml.federated.score_lines import lines_of_test
+from roleml.runs.folder import PAGE
+from roleml.shared.units import counted
+
+
+class EvaluationOverview(Overview):
+    """The console summaries for `federated.evaluate`, and for `roleml train --test-only`."""
+
+    def _test_pretrained(self) -> dict[str, Any]:
+        """Return no metrics, since there is no training to compare with."""
+        return {}
+
+    def _setup_lines(self) -> Iterator[Line]:
+        """Yield the summary lines before the test: the data, the model's run, notes and warnings."""
+        data = self.plan.data
+        assert data is not None
+        yield "data", f"{data.size('all'):,} {data.source.noun} of {counted(self.plan.clients, 'client')}"
+        yield "model", f"that of {os.path.relpath(str(self.plan.options.start_from))}, which is not trained"
+        note = unused_options_note(self.plan.given)
+        if note:
+            yield "note", note
+        yield from (("warning", text) for text in (*data.warnings, *self._validated.warnings))
+
+    def summary(self, outcome: Outcome, command: str | None = None) -> str:
+        """Return the text to print after the test: its scores with their intervals, and its report."""
+        assert outcome.run is not None
+        report = ("report", os.path.relpath(outcome.run.folder / PAGE))
+        return as_table([*lines_of_test(outcome.result), *self._cost_lines(outcome), report])

@@ -1,0 +1,183 @@
+"""A call with `hub=`: submit the run, watch it, download it, and return the result of a simulation."""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from roleml.core.role.exceptions import HandlerError
+from roleml.experiments.experiment import Experiment
+from roleml.federated.loading import load
+from roleml.federated.overview import Line, as_table
+from roleml.federated.results import Evaluated, Trained
+from roleml.federated.site_summary import data_set_lines, summarise_site_run
+from roleml.hub.at_user.client import HubClient, connect
+from roleml.hub.at_user.downloads import fetch, stored_outcome
+from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.submitting import Preparation
+from roleml.hub.at_user.watching import watch
+from roleml.hub.common.messages import RunView
+from roleml.hub.common.status_text import state_and_refusals
+from roleml.library.models.files import load_params, model_file
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.script_clients.roles import Weights
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.folder import PAGE, PREDICTOR
+from roleml.runs.options import OPTIONS
+from roleml.runs.run import BEST_SO_FAR, Run
+from roleml.runs.statistics.result import Statistics
+from roleml.shared.collections.nested import value_at
+from roleml.shared.named import as_plain, with_objects
+from roleml.shared.output import fitted
+from roleml.shared.printable import printable
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.federated")
+
+Result = Trained | Evaluated | Statistics
+
+
+@dataclass(frozen=True)
+class HubCall:
+    """The arguments of a call that say where its run takes place, and where its results go."""
+
+    #: the path of an invitation, or the URL of a broker
+    hub: str
+    output: Path | None
+    quiet: bool
+
+    def submit(self, experiment: Experiment, sign: Any, fleet: Any, purpose: str | None) -> Result:
+        """Queue a section `federated` or `statistics` at the hub, and return its result when it has ended."""
+        assert experiment.short is not None
+        if self.output is not None and (self.output.is_file() or any(self.output.glob("*"))):
+            raise CommandError(f"{self.output} is not empty; name another folder as 'output'")
+        if not isinstance(purpose, str | None):
+            raise CommandError("'purpose' is not a string; write what the run is for in a sentence")
+        key = sign or os.environ.get("ROLEML_SIGN")
+        key_file = Path(key).expanduser() if key else None
+        draft = Draft(
+            experiment.path, experiment.short, key_file=key_file, purpose=purpose or "", from_python=True
+        )
+        draft = draft.with_fleet(as_plain(fleet or {}))
+        preparation = Preparation(draft, self._say)
+        preparation.check()
+        with connect(self.hub) as client:
+            client.overview()  # raises if the hub is offline, so that no run waits there without a number
+            submission = preparation.complete(client)
+            if submission is None:
+                assert preparation.first_run is not None
+                raise _error_of(preparation.first_run)
+            number = client.submit(submission)
+            if number is None:
+                raise MsgConnectionError(
+                    "the hub has gone offline, and the broker stores the run; when the hub is back, "
+                    "'roleml runs --broker' shows its number for federated.attach"
+                )
+            run = self._watch_and_fetch(client, number, draft.options)
+        return self._result_of(run, draft.options)
+
+    def attach(self, number: int, options: Mapping[str, Any]) -> Result:
+        """Return the result of a submitted run when it has ended. `options` have the user's own model."""
+        with connect(self.hub) as client:
+            run = self._watch_and_fetch(client, number, options)
+        return self._result_of(run, options)
+
+    def _watch_and_fetch(self, client: HubClient, number: int, options: Mapping[str, Any]) -> Run:
+        """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
+        try:
+            self._say(f"run {number} is at the hub; Ctrl-C ends only the watching")
+            while True:
+                view = watch(client, number, self._say)
+                if view.state != "finished" and not (view.state == "stopped" and view.position):
+                    raise _error_of(view)
+                try:
+                    run = Run.read(fetch(client, number, self.output)[1].absolute())
+                    break
+                except MsgConnectionError:  # `watch` returns when the hub is back
+                    continue
+        except KeyboardInterrupt:
+            sys.stderr.write(self._advice_to_attach(number, options))
+            raise
+        if view.state == "finished":
+            return run
+        if BEST_SO_FAR in run.details and any(run.folder.glob("model.*")):
+            raise _error_of(
+                view, f"to continue from its best model: start_from={os.path.relpath(run.folder)!r}"
+            )
+        raise _error_of(view)
+
+    def _advice_to_attach(self, number: int, options: Mapping[str, Any]) -> str:
+        """Return the lines that tell after Ctrl-C how to get the run's result, or to stop it."""
+        hub = "URL" if "://" in self.hub else repr(self.hub)  # a URL may have a password
+        arguments = [str(number)]
+        model = with_objects(options.get("model"))
+        if model is not None and not options.get("test_only"):
+            arguments.append(repr(model) if isinstance(model, str) else getattr(model, "__name__", "model"))
+        return (
+            f"run {number} goes on\n"
+            f"  to attach again: federated.attach({', '.join(arguments)}, hub={hub})\n"
+            f"  or in a shell: roleml watch {number} --broker {hub}\n"
+            f"  to stop it: roleml stop {number} --broker {hub}\n"
+        )
+
+    def _result_of(self, run: Run, options: Mapping[str, Any]) -> Result:
+        """Print the summary of a finished and downloaded run, and return its result."""
+        statistics = Statistics.read(run.folder)
+        if statistics is not None:
+            files = as_table([*data_set_lines(run), ("page", os.path.relpath(statistics.page))])
+            self._print(f"\n{statistics}\n\n{files}")
+            return statistics
+        outcome = stored_outcome(run)
+        summary = summarise_site_run(run, _next_step_lines(run))
+        self._print(summary)
+        if value_at(run.details, OPTIONS, "test_only"):
+            return Evaluated(run.folder, outcome.result, summary)
+        return Trained._of_sites(_load_model(run, options), outcome, summary, options)
+
+    def _say(self, *lines: str) -> None:
+        """Show a message with its details below it. A quiet call only logs the warnings and notes."""
+        text = "\n  ".join(map(printable, lines))
+        if self.quiet and text.startswith(("warning", "note")):
+            logger.warning("%s", text)
+        self._print(text)
+
+    def _print(self, text: str) -> None:
+        """Print a text for the user, unless the call is quiet."""
+        if not self.quiet:
+            print(fitted(text, sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
+
+
+def _error_of(view: RunView, *advice: str) -> Exception:
+    """Build the error for a run that has failed, or was refused or stopped, with each site's reason."""
+    state, *refusals = state_and_refusals(view)
+    text = "\n  ".join(map(printable, [f"run {view.number} {state}", *refusals, *advice]))
+    if view.state == "failed":
+        return HandlerError(text)
+    return CommandError(text)
+
+
+def _load_model(run: Run, options: Mapping[str, Any]) -> Predictor:
+    """Return the model of a downloaded training, built with the user's own code in `options`."""
+    if value_at(run.details, OPTIONS, "script") and not (run.folder / PREDICTOR).exists():
+        weights = Weights()
+        load_params(weights, model_file(run.folder))
+        return Predictor(weights, None)
+    code = {
+        name: with_objects(options[name]) for name in ("model", "model_args", "transforms") if name in options
+    }
+    return load(run.folder, **code)
+
+
+def _next_step_lines(run: Run) -> Iterator[Line]:
+    """Yield the summary lines with a downloaded run's report and model, and how to train it further."""
+    folder = os.path.relpath(run.folder)
+    yield "report", os.path.join(folder, PAGE)
+    for file in run.folder.glob("model.*"):
+        yield "model", os.path.join(folder, file.name)
+        if file.suffix != ".json" and not value_at(run.details, OPTIONS, "epsilon"):
+            yield "continue", f"the same call with start_from={folder!r}"

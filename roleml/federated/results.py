@@ -1,0 +1,115 @@
+"""The results of `train` and `evaluate`, which are the same for a simulation and for real sites."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from roleml.experiments.notebook import run_as_html
+from roleml.experiments.outcome import Outcome
+from roleml.federated.overview import Overview, rounds_of
+from roleml.library.prediction.predictor import Predictor
+from roleml.library.rounds.metrics import CLIENTS
+from roleml.shared.intervals import ENDS
+
+#: the options of a training with which a later test builds and scores the same model
+_MODEL_OPTIONS = ("model", "model_args", "loss", "evaluate", "transforms")
+
+
+class Trained(Predictor):
+    """The result of `train`: the trained model, its metrics and its run folder.
+
+    It predicts like any `Predictor`. `runs.compare` and `start_from` accept it in place of the folder's path.
+    """
+
+    def __init__(self, overview: Overview, outcome: Outcome) -> None:
+        """Collect the metrics of a finished simulation, and load the model that it saved."""
+        assert outcome.run is not None
+        self.folder: Path = outcome.run.folder
+        """The folder with the settings, the metrics, the report and the model."""
+        self.metrics = rounds_of(outcome)
+        """A row for each round that this call has trained, as for `pandas.DataFrame`."""
+        self.result: dict[str, Any] = dict(outcome.result or {})
+        """The metrics of the chosen model, such as `test_accuracy`."""
+        self.before = overview.before
+        """The metrics of a language model on the test part, before a simulated training."""
+        self.data = overview.plan.data
+        """The data, with their `schema`, or None on real sites. `data.encode` converts new samples."""
+        self._summary = overview.summary(outcome)
+        self._model_options = _model_options_in(overview.plan.given)
+        model = overview.trained(self.folder)
+        preparation = None if self.data is None else self.data.preparation
+        super().__init__(model, preparation, partial=overview.partial)
+
+    @classmethod
+    def _of_sites(
+        cls, predictor: Predictor, outcome: Outcome, summary: str, options: Mapping[str, Any]
+    ) -> Trained:
+        """Wrap the model of a downloaded run. `options` are those that the caller has passed."""
+        assert outcome.run is not None
+        trained = cls.__new__(cls)
+        vars(trained).update(vars(predictor))
+        trained.folder = outcome.run.folder
+        trained.metrics = [_with_simulated_names(row) for row in rounds_of(outcome)]
+        trained.result = _with_simulated_names(outcome.result or {})
+        trained.before = {}
+        trained.data = None
+        trained._summary = summary
+        trained._model_options = _model_options_in(options)
+        return trained
+
+    def __fspath__(self) -> str:
+        """Return the path of the run folder, so that this object can be used as a path."""
+        return str(self.folder)
+
+    def __str__(self) -> str:
+        """Return the summary that `train` prints at its end: scores, cost and next steps."""
+        return self._summary
+
+    def __repr__(self) -> str:
+        return f"<Trained in {self.folder}>"
+
+    def _repr_html_(self) -> str:
+        """Return the run as HTML, for display in a Jupyter notebook."""
+        return run_as_html(self._summary, self.folder)
+
+
+class Evaluated:
+    """The result of `evaluate`: the scores of a finished model on other data."""
+
+    def __init__(self, folder: Path, result: Mapping[str, Any], summary: str) -> None:
+        self.folder = folder
+        """The folder with the settings and the report of the test."""
+        self.result = dict(result)
+        """The scores on all rows, such as `test_accuracy`, with the ends of their 95% intervals, such as
+        `test_accuracy.ci_low`. `by_client` has each client's scores, or None if a secure sum hides them.
+        """
+        self._summary = summary
+
+    def __fspath__(self) -> str:
+        """Return the path of the run folder, so that this object can be used as a path."""
+        return os.fspath(self.folder)
+
+    def __str__(self) -> str:
+        """Return the summary that `evaluate` prints at its end."""
+        return self._summary
+
+    def __repr__(self) -> str:
+        return f"<Evaluated in {self.folder}>"
+
+
+def _model_options_in(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those options of a training that name the user's code for the model and its test."""
+    return {name: options[name] for name in _MODEL_OPTIONS if options.get(name) is not None}
+
+
+def _with_simulated_names(metrics: Mapping[str, Any]) -> dict[str, Any]:
+    """Add each score over all sites, such as `clients.test_loss`, under a simulation's name, `test_loss`."""
+    added = {}
+    for name, value in metrics.items():
+        short_name = name.removeprefix(CLIENTS)
+        if "." not in short_name or short_name.endswith(ENDS):
+            added[short_name] = value
+    return added | dict(metrics)

@@ -1,0 +1,83 @@
+"""The lines of a summary that follow from a run's result alone, for data that are not on this machine."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from roleml.federated.overview import Line, format_number, format_scores
+from roleml.library.data.baseline import rare_shares
+from roleml.library.testing.sums import one_against_rest
+from roleml.shared.intervals import ENDS
+from roleml.shared.units import counted
+
+#: the number of clients that get a line of their own
+_MOST_CLIENTS = 10
+
+
+def format_with_intervals(result: Mapping[str, Any], prefix: str, shown_prefix: str = "") -> str:
+    """Format the scores whose names begin with a prefix: "accuracy 0.950 (0.920 to 0.970), loss 0.120"."""
+    texts = []
+    for name, value in result.items():
+        text = format_scores({name: value}, prefix)
+        if not text:
+            continue
+        if all(name + end in result for end in ENDS):
+            low, high = (format_number(result[name + end]) for end in ENDS)
+            text += f" ({low} to {high})"
+        texts.append(shown_prefix + text)
+    return ", ".join(texts)
+
+
+def lines_of_test(result: Mapping[str, Any], shown_prefix: str = "") -> Iterator[Line]:
+    """Yield the summary of a run with `test_only`: its scores, the baseline, and each client's scores."""
+    by_client = result["by_client"]
+    yield "result", format_with_intervals(result, "test_", shown_prefix)
+    yield (
+        "tested on",
+        f"{result['test_samples']:,} samples of {counted(len(by_client), 'client')}; 95% intervals",
+    )
+    yield from baseline_lines(result, "test_", result["classes"])
+    if None in by_client.values():
+        yield "clients", "a secure sum hides their own scores"
+    elif len(by_client) > _MOST_CLIENTS:
+        yield "clients", "the result has their own scores as 'by_client'"
+    elif len(by_client) > 1:
+        for name, scores in by_client.items():
+            yield name, f"{format_with_intervals(scores, '')} on {scores['samples']:,} samples"
+
+
+def baseline_lines(result: Mapping[str, Any], prefix: str, classes: Sequence[str]) -> Iterator[Line]:
+    """Yield the scores of a constant prediction, and those of up to three rare classes.
+
+    They follow from the scores `confusion`, or `rmse` and `r2`, whose names begin with `prefix`. The
+    constant is the best one for the tested samples, since the clients do not count their other labels.
+    """
+    confusion = result.get(f"{prefix}confusion")
+    if not confusion:
+        rmse = result.get(f"{prefix}rmse")
+        r2 = result.get(f"{prefix}r2")
+        if isinstance(rmse, float) and isinstance(r2, float) and r2 < 1:
+            deviation = format_number(rmse / math.sqrt(1 - r2))  # exact for one target
+            yield "baseline", f"r2 0, and rmse about {deviation}, by always predicting the mean"
+        return
+    tables = one_against_rest(confusion)
+    if isinstance(confusion[0][0], list):  # each sample has several labels
+        accuracy = format_number(tables.sum(axis=2).max(axis=1).sum() / tables.sum())
+        yield "baseline", f"accuracy {accuracy} by always predicting the most common value of each label"
+        return
+    counts = tables[:, 1].sum(axis=1)
+    names = [*classes, *map(str, range(len(classes), len(counts)))]  # a model may have further outputs
+    accuracy = format_number(counts.max() / counts.sum())
+    most_common = names[counts.argmax()]
+    yield "baseline", f"accuracy {accuracy} by always predicting the most common class, {most_common!r}"
+    for label, share in list(rare_shares(counts).items())[:3]:
+        (_, false_alarms), (misses, hits) = tables[label].tolist()
+        scores = {
+            "recall": hits / (hits + misses),
+            "precision": hits / max(hits + false_alarms, 1),
+            "f1": 2 * hits / (2 * hits + misses + false_alarms),
+        }
+        text = f"{names[label]!r} is {100 * share:.2g}% of the tested labels"
+        yield "rare class", f"{text}: {format_scores(scores, '')}, with {hits + misses:,} of them"

@@ -1,0 +1,94 @@
+"""The console summary of a training or a test on real sites, from its downloaded folder."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from roleml.experiments.short_form.stored_model import StoredModel
+from roleml.federated.overview import Line, as_table, format_spread, metrics_with_spread, own_model_lines
+from roleml.federated.score_lines import baseline_lines, format_with_intervals, lines_of_test
+from roleml.hub.at_user.downloads import result_warnings, stored_outcome
+from roleml.hub.site_rules.rules import ANY
+from roleml.library.rounds.metrics import CLIENTS, plain_name
+from roleml.runs.baselines import baselines_in
+from roleml.runs.folder import PREDICTOR
+from roleml.runs.options import OPTIONS
+from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.run import Run
+from roleml.shared.collections.nested import value_at
+from roleml.shared.units import size
+
+#: the prefixes of the scores that a summary may begin with, the most telling first
+_MEASURED_ON = {
+    f"{CLIENTS}test_": "on the sites' test parts",
+    "test_": "on the sites' test parts",
+    f"{CLIENTS}val_": "on the sites' validation parts",
+    "val_": "on the sites' validation parts",
+    CLIENTS: "as the sites have reported",
+    "": "as the sites have reported",
+}
+
+
+def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
+    """Return the lines of a simulation's summary, as far as the sites have told, and then `next_steps`."""
+    outcome = stored_outcome(run)
+    result = outcome.result if isinstance(outcome.result, Mapping) else {}
+    if value_at(run.details, OPTIONS, "test_only") and "by_client" in result:
+        lines = list(lines_of_test(result, shown_prefix="test_"))
+    else:
+        lines = list(_training_lines(run, result))
+    lines += data_set_lines(run)
+    if outcome.seconds:
+        lines.append(("cost", f"{size(outcome.total_bytes or outcome.bytes_sent)} sent, {outcome.took}"))
+    lines += [("warning", text) for text in result_warnings(run.folder)]
+    return as_table([*lines, *next_steps])
+
+
+def _training_lines(run: Run, result: Mapping[str, Any]) -> Iterator[Line]:
+    """Yield the summary lines with a training's scores, baselines, spread over the sites, and epsilon."""
+    chosen = "the last model"
+    if isinstance(result.get("round"), int):
+        chosen = f"the model of round {result['round'] + 1}"
+    prefix = next((prefix for prefix in _MEASURED_ON if format_with_intervals(result, prefix)), None)
+    if prefix is None:
+        yield "result", f"not tested, with {chosen}"
+    else:
+        scores = format_with_intervals(result, prefix, shown_prefix=prefix.removeprefix(CLIENTS))
+        yield "result", f"{scores} {_MEASURED_ON[prefix]}, with {chosen}"
+        if (run.folder / PREDICTOR).exists():
+            yield from baseline_lines(result, prefix, StoredModel.at(str(run.folder)).schema["classes"])
+    yield from own_model_lines(result)
+    with_spread = metrics_with_spread(result, CLIENTS)
+    if with_spread and len(run.details[AT_HUB]["devices"]) > 1:
+        metric = min(with_spread, key=lambda name: (plain_name(name) != "accuracy", name))
+        yield "clients", f"{plain_name(metric)} on their own data: {format_spread(result, metric)}"
+    baselines = baselines_in(result)
+    if baselines:
+        yield "or alone?", baselines.verdict
+        yield from (("", line) for line in baselines.lines())
+    if "epsilon" in result:
+        text = f"epsilon {result['epsilon']:.3g} is spent"
+        if value_at(run.details, OPTIONS, "start_from"):
+            text += " in this run; it does not cover the training of 'start_from'"
+        yield "privacy", text
+
+
+def data_set_lines(run: Run) -> Iterator[Line]:
+    """Yield a summary line for each site, with the name and the checksum of the data set that it has read."""
+    asked = value_at(run.settings, "fleet", "data")
+    label = "data"
+    for site in sorted(set(run.details[AT_HUB]["devices"].values())):
+        names = value_at(run.details, SITE_DATA_SETS, site)
+        if names is None:  # an earlier version, or a site that never started
+            text = f"was asked for {asked!r}, and has not said what it used"
+        else:
+            descriptions = [
+                f"its default data set as {asked!r}" if name == ANY else repr(name) for name in names
+            ]
+            text = f"used {' and '.join(descriptions) or 'none of its data sets'}"
+        checksum = value_at(run.details, SITE_CHECKSUMS, site)
+        if checksum:
+            text += f" (checksum {checksum})"
+        yield label, f"{site} {text}"
+        label = ""
