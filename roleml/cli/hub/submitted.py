@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.cli.command import at_least
 from roleml.cli.hub.owner import add_device, chosen_device, print_lines, stop_here
+from roleml.cli.hub.submit import say_result
 from roleml.cli.hub.user import add_command, connected, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
@@ -63,19 +64,19 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     """Download the settings, metrics, logs and model of a run, write its report, and print its result and its
     folder.
     """
-    from roleml.hub.at_user.downloads import fetch, result_lines
+    from roleml.hub.at_user.downloads import fetch
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
         view, folder = fetch(client, arguments.number, arguments.output)
     if view.state == "finished":
-        say(*result_lines(folder))
+        say_result(folder)
     else:
         has_model = BEST_SO_FAR in Run.read(folder).details
         position = "with a model" if has_model else view.position or "no steps"
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
-            say(*result_lines(folder))
+            say_result(folder)
         for each in view.warnings:
             say(f"warning: {each}")
     print(folder)

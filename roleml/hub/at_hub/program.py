@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.actor.actor import BaseActor
+from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.program import ReloadingSettings, machine_login, stand_by
@@ -30,7 +31,7 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
             logger.warning(
                 "names are not verified, so each user can act as any other: see roleml broker provision"
             )
-        store = Store([Folder(folder / "queue"), Shelf(broker, HUB)])
+        store = Store([Folder(folder / "queue"), Chunked(Shelf(broker, HUB))])
         hub = Hub(current, store, folder / "runs", is_connected=actor.is_connected)
         hub.restore()
         actor.add_role(HUB_ROLE.instance_name, hub)

@@ -8,8 +8,9 @@ from __future__ import annotations
 import logging
 import threading
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from roleml.core.actor.actor import Actor
@@ -19,6 +20,9 @@ from roleml.core.role.channels import Service
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import ErrorHandlingStrategy, Message
+from roleml.hub.common.submission import DATA, Study
+from roleml.hub.site_rules.proposal import data_at
+from roleml.hub.site_rules.rules import ANY
 from roleml.library.recorder.entries import Entry
 
 logger = logging.getLogger("roleml.hub")
@@ -35,9 +39,12 @@ class Journal(Role):
     It listens at the actor, which sends no events to the broker while its recorder is offline.
     """
 
-    def __init__(self, checksum: Callable[[], str | None] = lambda: None) -> None:
+    def __init__(
+        self, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+    ) -> None:
         super().__init__()
         self._checksum = checksum
+        self._data_sets = list(data_sets)
         self._arrived = threading.Condition()
         self._numbers: Counter[str] = Counter()
         self._entries: deque[tuple[int, Entry]] = deque(maxlen=MOST_ENTRIES)
@@ -64,6 +71,11 @@ class Journal(Role):
         return self._checksum()
 
     @Service(expand=True)
+    def data_sets(self, _: RoleInstanceID) -> list[str]:
+        """Return the names under which the device's file lists the data that this run reads."""
+        return self._data_sets
+
+    @Service(expand=True)
     def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
         """Return the arguments of the remembered events among the first ``count`` of a role."""
         with self._arrived:
@@ -76,9 +88,11 @@ class Journal(Role):
             ]
 
 
-def add_journal(actor: Actor, checksum: Callable[[], str | None] = lambda: None) -> None:
+def add_journal(
+    actor: Actor, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
-    journal = Journal(checksum)
+    journal = Journal(checksum, data_sets)
     actor.add_role(JOURNAL, journal)
     actor.when_emitted(journal.add)
 
@@ -88,6 +102,26 @@ def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
     journals = [RoleInstanceID(name, JOURNAL) for name in actors]
     answers = asker.call_group(journals, "data-checksum", on_error=ErrorHandlingStrategy.KEEP)
     return {journal.actor_name: answer for journal, answer in answers if isinstance(answer, str)}
+
+
+def used_data_sets(configs: Mapping[str, Any], paths: Mapping[str, str], study: Study) -> list[str]:
+    """Return the keys of a device's data `paths` that a run has asked for, and that its `configs` read.
+
+    Another name for the same path is left out.
+    """
+    asked = {Path(text.removeprefix(DATA)).name for text in study.texts if text.startswith(DATA)}
+    main = Path(study.fleet.data or "").name
+    asked.add(main if main in paths else ANY)
+    return [name for name, path in paths.items() if name in asked and data_at(configs, {name: path})]
+
+
+def data_set_names(asker: Role, actors: Iterable[str]) -> dict[str, list[str]]:
+    """Ask the journals of these actors which data sets they read. Earlier versions do not answer."""
+    journals = [RoleInstanceID(name, JOURNAL) for name in actors]
+    answers = asker.call_group(journals, "data-sets", on_error=ErrorHandlingStrategy.KEEP)
+    return {
+        journal.actor_name: list(map(str, names)) for journal, names in answers if isinstance(names, list)
+    }
 
 
 def last_entries(asker: Role, source: RoleInstanceID, count: int) -> list[Entry]:

@@ -19,6 +19,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.actor import ActorBuilder
@@ -29,8 +30,9 @@ from roleml.hub.common.checksums import PartChecksum
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import RECORDER, SCRIPT_FILE, Submission
 from roleml.hub.execution.activity import Reporter
-from roleml.hub.execution.journal import JOURNAL, add_journal
+from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
+from roleml.hub.execution.own_scores import keep_own_scores
 from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
 from roleml.hub.site_rules.budget import Ledger, Payer
 from roleml.hub.site_rules.censor import Censor
@@ -47,6 +49,7 @@ from roleml.hub.site_rules.policy import (
 from roleml.hub.site_rules.proposal import data_at
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import impose, pay_with
+from roleml.library.models.sent_weights import provide_weights
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
@@ -150,6 +153,7 @@ class _Process:
 
     def load_code(self) -> None:
         """Unpack the modules of a trusted run. Restrict the names and the relative paths of any other."""
+        provide_weights(self._submission.weights, self._folder / "weights")
         settings = self._job.settings
         if not is_trusted(settings, self._job.assignment.owner, self._submission):
             guard_names(Allowed(settings.allow))
@@ -168,10 +172,17 @@ class _Process:
 
     def take_part(self) -> None:
         """Start the actor of a device, and answer the server's calls until a signal ends the process."""
+        (name,) = self._local_actor_names()
+        with rng_state.seeded_as(name, self._study.seed_name(name, self._hosts)):
+            self._serve()
+
+    def _serve(self) -> None:
+        """Build and start the device's actor, with the journal that the server asks, and wait for its end."""
         self._build_actors()
         ((name, actor),) = self._actors.items()
         checksum = PartChecksum(self._folder, self._local, self._job.secret)
-        add_journal(actor, checksum)
+        add_journal(actor, checksum, used_data_sets(self._local, self._job.settings.data, self._study))
+        keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
         if checksum() and checksum.has_changed:
             logger.warning("the data differ from those with which this run began")
             self._reporter.update(data_changed=True)

@@ -20,6 +20,12 @@ from roleml.hub.site_rules.proposal import (
     options_of,
     readings_in,
 )
+from roleml.hub.site_rules.readers_and_tests import (
+    NO_EXACT_SCORES,
+    READER_SEES_ALL,
+    is_model_test,
+    only_describes_format,
+)
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import Floors
@@ -87,6 +93,9 @@ def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
 
     for reading in readings_in(run.own):
         rules = [rule for path, rule in _column_rules(settings) if data_at(reading, {ANY: path})]
+        if rules and reading.get("reader") is not None:
+            yield READER_SEES_ALL
+            return
         renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
         original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
         for name in columns_in(reading)[0] if rules else ():
@@ -110,6 +119,9 @@ def _column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
 
 def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> Iterator[str]:
     """Yield the reasons why the run's noise does not satisfy the rule `epsilon`, or exceeds the budget."""
+    if is_model_test(run):
+        yield NO_EXACT_SCORES
+        return
     budget = settings.epsilon
     noise = run.noise
     assert budget is not None
@@ -156,7 +168,7 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
     """Yield the reasons why the run lacks the secure aggregation or noise of the rule `requires`."""
     assert settings.requires is not None
     sums = settings.requires.secure_sum
-    if sums is not None:
+    if sums is not None and not only_describes_format(run):
         threshold = _required_threshold(sums)
         asked = (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:
@@ -174,6 +186,9 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
 
 def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
     """Yield the reasons why the run's noise is weaker than `wanted`. The advice quotes `example`."""
+    if is_model_test(run):
+        yield NO_EXACT_SCORES
+        return
     trainers = [role for role in run.own if not is_class(role, "statistics-client")]
     is_study = len(trainers) < len(run.own)
     noise = run.noise

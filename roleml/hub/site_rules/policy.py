@@ -24,6 +24,7 @@ from roleml.hub.common.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submi
 from roleml.hub.site_rules.enforcement import check_rules, require_listed, require_secure_sum
 from roleml.hub.site_rules.placement import groups_in, placement_problem
 from roleml.hub.site_rules.proposal import Proposal, class_of
+from roleml.hub.site_rules.readers_and_tests import with_required_sum
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
@@ -76,6 +77,11 @@ class Allowed:
         known = released in _SHORT or _matches_any(released, _CLASSES if is_class else _FUNCTIONS)
         if not _matches_any(released, self._patterns) and (not known or _matches_any(released, _NEVER)):
             raise ValueError(f"{name} is not allowed here")
+
+    def check_reader(self, name: str) -> None:
+        """Raise ValueError unless `allow` has this reader. It gets a path, so no other name is harmless."""
+        if not _matches_any(released_name(name), self._patterns):
+            raise ValueError(f"the reader {name} is not allowed here")
 
 
 def is_trusted(settings: DeviceSettings, owner: str, submission: Submission) -> bool:
@@ -145,7 +151,7 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
         for each in study.configs_for(settings.name or HUB, hosts).values()
     ]
     return Proposal(
-        [role for config in own for role in config["roles"].values()],
+        with_required_sum([role for config in own for role in config["roles"].values()], settings),
         [role for config in study.configs_for(HUB, hosts).values() for role in config["roles"].values()],
         len(set(hosts.values())) or len(study.actors) or None,
         study.fleet.max_seconds,
@@ -266,6 +272,8 @@ def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> Non
     key = place[-1]
     if key.startswith("deserializer") or key == "trust_remote_code":
         raise ValueError(f"{key!r} could run code from a file")
+    if key == "reader" and place[-2:-1] != ("rename",):
+        allowed.check_reader(text)
     data = _data_prefix(text, study) if _may_be_path(place) else None
     if data and key == _DESTINATION:
         raise ValueError(f"{key!r} would write into its data")
@@ -299,7 +307,9 @@ def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
             is_share = place[1:] == () and isinstance(given["data"][option], int | float)
             if not is_share and not (_may_be_path(place) and _data_prefix(text, study)):
                 raise ValueError(f"its script only reads its data, not {text}")
-        elif option == "division" or (option in ("transforms", "augment") and not _cannot_be_imported(text)):
+        elif option in ("division", "reader") or (
+            option in ("transforms", "augment") and not _cannot_be_imported(text)
+        ):
             raise ValueError(f"{option!r} could run other code in its script")
 
 

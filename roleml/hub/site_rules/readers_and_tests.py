@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
@@ -10,6 +10,8 @@ from roleml.hub.site_rules.settings import DeviceSettings
 
 #: the role that tells the submitter the shape of a reader's samples, and the number of their classes
 FORMAT_DESCRIBER = "roleml.hub.execution.format_survey.FormatDescriber"
+#: two objections, which follow the name of a rule
+NO_EXACT_SCORES = "allows no exact scores, so it cannot test a model; leave it out with 'devices' in 'fleet'"
 READER_SEES_ALL = "cannot hold for a 'reader', which would see the whole file; let RoleML read the table"
 
 
@@ -18,10 +20,9 @@ def only_describes_format(run: Proposal) -> bool:
     return bool(run.own) and all(class_of(role) == FORMAT_DESCRIBER for role in run.own)
 
 
-def objections_to_exact_answers(run: Proposal) -> Iterator[str]:
-    """Yield the objection of a rule that needs noise, if the run asks for answers that cannot have any."""
-    if any(is_class(role, "tester") for role in run.own):
-        yield "allows no exact scores, so it cannot test a model; leave it out with 'devices' in 'fleet'"
+def is_model_test(run: Proposal) -> bool:
+    """Return True if the site would test a finished model, whose scores have no noise."""
+    return any(is_class(role, "tester") for role in run.own)
 
 
 def with_required_sum(roles: Sequence[Any], settings: DeviceSettings) -> list[Any]:
