@@ -134,7 +134,7 @@ def test_a_released_package_works_without_extras_and_runs_the_demo_with_its_own(
     try_every_command(programs / "python", tmp_path / "bare")
 
     run(*install, "--constraint", ROOT / "constraints.txt", f"{wheel}[demo]", folder=tmp_path)
-    assert run(programs / "roleml", "--version", folder=tmp_path) == f"roleml {version}\n"
+    assert run(programs / "roleml", "--version", folder=tmp_path).startswith(f"roleml {version}")
     lines = run(programs / "roleml", "demo", "--rounds", "2", "-o", "results", folder=tmp_path)
     assert "after 2 rounds" in lines
     (plot,) = (tmp_path / "results").rglob("metrics.png")

@@ -8,7 +8,6 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-import roleml
 from roleml.cli import batch, completion, data, predict, run, runs, show, simulate, stats, train, worker
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
@@ -108,10 +107,26 @@ class _Commands:
         )
 
 
+class _PrintVersion(argparse.Action):
+    """The flag `--version`. It finds the commit only when it is used, since that may start Git."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
+        from roleml.shared.build import version_with_commit
+
+        print(f"roleml {version_with_commit()}")
+        parser.exit()
+
+
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the whole command line, with a subparser for each command."""
     root = Parser(prog="roleml", usage="%(prog)s COMMAND [options]", epilog=EPILOG)
-    root.add_argument("--version", action="version", version=f"roleml {roleml.__version__}")
+    root.add_argument(
+        "--version",
+        action=_PrintVersion,
+        nargs=0,
+        default=argparse.SUPPRESS,
+        help="show the version and exit",
+    )
     action = root.add_subparsers(
         prog="roleml", metavar="COMMAND", dest="command", required=True, help=argparse.SUPPRESS
     )

@@ -26,7 +26,7 @@ def register(commands: Any) -> None:
         "runs",
         help="list recorded runs",
         description=DESCRIPTION,
-        epilog="exit codes: 0 success; 2 there is no such folder or run; 3 the hub cannot be reached",
+        epilog="exit codes: 0 success; 1 a trial failed; 2 no such folder or run; 3 the hub is unreachable",
     )
     add = parser.add_argument
     add(
@@ -43,7 +43,7 @@ def register(commands: Any) -> None:
     )
     add = parser.add_mutually_exclusive_group().add_argument
     add("--record", action="store_true", help="list each event in the record of a device or a hub")
-    add("--approve", metavar="ID", help="as the owner of a device, let a waiting run begin")
+    owner.add_decisions(add)
     add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")
     add_login(parser)
     parser.set_defaults(run=run)
@@ -62,7 +62,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise CommandError(f"{folder} is a file; name a folder or a run")
     runs = runs_in(folder) if folder.is_dir() else []
     is_device = len(devices) == 1 and (devices[0].parent == folder or not runs)
-    if arguments.record or arguments.approve is not None or is_device:
+    if arguments.record or _owner_flag(arguments) or is_device:
         return _of_record(argparse.Namespace(**{**vars(arguments), "folder": folder}))
     if arguments.json:
         print(json.dumps([{"folder": str(each.folder), **each.to_json()} for each in runs], indent=2))
@@ -73,11 +73,18 @@ def run(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _owner_flag(arguments: argparse.Namespace) -> str:
+    """Return the given flag that only a device's owner uses, or an empty text."""
+    return next((flag for key, flag in owner.DECISIONS.items() if getattr(arguments, key) is not None), "")
+
+
 @telling("roleml runs")
 def _at_hub(arguments: argparse.Namespace) -> int:
-    if arguments.approve is not None or (arguments.delete is not None and arguments.folder != "."):
+    flag = _owner_flag(arguments)
+    if flag or (arguments.delete is not None and arguments.folder != "."):
         raise CommandError(
-            "--approve is for the folder of a device, and --delete for a hub; remove the other arguments"
+            f"{flag or '--approve'} is for the folder of a device, and --delete for a hub; "
+            "remove the other arguments"
         )
     return list_runs(arguments)
 
@@ -86,9 +93,7 @@ def _at_hub(arguments: argparse.Namespace) -> int:
 def _of_record(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.record import Record
 
-    if arguments.approve is not None:
-        return owner.approve(arguments.folder, arguments.approve, as_json=arguments.json)
     if not arguments.record:
-        return owner.list_site_runs(arguments.folder, as_json=arguments.json)
+        return owner.decide_or_list(arguments.folder, arguments)
     record = Record(owner.only_record(arguments.folder, of_hubs=True))
     return owner.print_lines(record.lines(), record.faults(), as_json=arguments.json)

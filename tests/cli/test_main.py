@@ -29,7 +29,7 @@ def test_version_is_the_package_version(capsys: pytest.CaptureFixture[str]) -> N
     with pytest.raises(SystemExit) as raised:
         main(["--version"])
     assert raised.value.code == 0
-    assert capsys.readouterr().out == f"roleml {roleml.__version__}\n"
+    assert capsys.readouterr().out.startswith(f"roleml {roleml.__version__}+")
 
 
 def test_a_user_without_a_home_folder_can_use_the_commands(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+import traceback
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -174,9 +175,13 @@ class Sites:
         os.environ[BROKER] = f"embedded://{run.token}"
         started = threading.Event()
         reporter = SimpleNamespace(
-            actors=[], started=started, update=lambda **_: started.set(), on_progress=lambda _: None
+            actors=[],
+            started=started,
+            update=lambda **_: started.set(),
+            on_progress=lambda _: None,
+            report_failure=self._seen.sent.append,
         )
-        part = process._Process(folder, Job(run, settings, str(results)), reporter)
+        part = process.RunProcess(folder, Job(run, settings, str(results)), reporter)
         if settings.name != HUB:
             part._end_after = part._wait_for = lambda _: None  # no timer, and the server starts last
             part.keep_rules()
@@ -190,7 +195,7 @@ class Sites:
             try:
                 part.take_part()
             except Exception as error:  # as in `process.main`
-                self._seen.reasons.append(part.censor.error(describe(error)))
+                self._seen.reasons.append(part.censor.error(describe(error), traceback.format_exc()))
                 reporter.started.set()
 
         (thread := threading.Thread(target=work)).start()

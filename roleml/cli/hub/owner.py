@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,7 +16,10 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.hub.common.record import Line
-    from roleml.hub.site_rules.site_record import SiteRecord
+    from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
+
+#: the flags of `roleml runs` that only a device's owner uses, by the names of their values
+DECISIONS = {"approve": "--approve", "trial": "--try", "trust": "--trust", "accept_keys": "--accept-keys"}
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
@@ -91,37 +94,110 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     return SiteRecord(only_record(arguments.device or Path()).parent)
 
 
-def list_site_runs(folder: Path, *, as_json: bool) -> int:
-    from roleml.hub.site_rules.site_record import SiteRecord
-    from roleml.hub.ui.owner_pages import site_table
+def list_site_runs(record: SiteRecord, *, as_json: bool) -> int:
+    """Print a device's runs, and the commands for each decision that waits. Return the exit code."""
+    from roleml.hub.site_rules.keyring import pending_key_change
+    from roleml.hub.ui.record_tables import site_table
 
-    record = SiteRecord(only_record(folder).parent)
     runs = record.runs()
-    print(json.dumps(list(map(asdict, runs)), indent=2) if as_json else "\n".join(site_table(record, runs)))
-    for run in (each for each in runs if each.state == "waiting"):
+    if as_json:
+        print(json.dumps(list(map(asdict, runs)), indent=2))
+    else:
+        print("\n".join(site_table(record, runs)), flush=True)
+    for run in runs:
+        _print_next_steps(record, run)
+    change = pending_key_change(record.folder)
+    if change is not None:
         say(
-            f"run {run.id} waits for your decision",
-            f"yes: roleml runs {record.folder} --approve {run.id}",
-            f"no:  roleml stop {run.number} --device {record.folder}",
+            f"keys wait for your consent ({change.summary}). If the other sites confirm this fingerprint:",
+            f"roleml runs {record.folder} --accept-keys {change.fingerprint}",
         )
     return _print_warnings(record.faults())
 
 
+def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
+    """Print the commands with which the owner decides about a run, if it waits."""
+    if run.state != "waiting":
+        return
+    decline = f"no:  roleml stop {run.number} --device {record.folder}"
+    if run.use is not None and run.needs_trust:
+        say(
+            f"run {run.id} waits for your trust. Its code would get all rights of this device, so read it",
+            f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
+            decline,
+        )
+    else:
+        say(
+            f"run {run.id} waits for your decision",
+            f"try: roleml runs {record.folder} --try {run.id}",
+            f"yes: roleml runs {record.folder} --approve {run.id}",
+            decline,
+        )
+
+
 def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
     """Print the events of a record, and a warning for each fault of its file. Return the exit code."""
-    from roleml.hub.ui.owner_pages import line_table
+    from roleml.hub.ui.record_tables import line_table
 
     print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
     return _print_warnings(faults)
 
 
-def approve(folder: Path, id: str, *, as_json: bool) -> int:
+def add_decisions(add: Callable[..., object]) -> None:
+    """Add the flags in `DECISIONS`, with a parser's method `add_argument`."""
+    add("--approve", metavar="ID", help="as the owner of a device, let a waiting run begin")
+    add(
+        "--try",
+        metavar="ID",
+        dest="trial",
+        help="as the owner, try a waiting run on one batch; nothing is sent",
+    )
+    add("--trust", metavar="DIGEST", help="as the owner, give the code of one waiting run all rights")
+    add("--accept-keys", metavar="FINGERPRINT", help="as the owner, accept new keys of other sites")
+
+
+def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
+    """Carry out the owner's decision in the flags, or else list the device's runs. Return the exit code."""
+    from roleml.hub.site_rules.keyring import consent_to_keys
     from roleml.hub.site_rules.site_record import SiteRecord
-    from roleml.hub.ui.owner_pages import site_table
+    from roleml.hub.ui.record_tables import site_table
 
     record = SiteRecord(only_record(folder).parent)
-    run = record.approve(id)
-    print(json.dumps(asdict(run), indent=2) if as_json else "\n".join(site_table(record, [run])))
+    if arguments.trial is not None:
+        return _print_trial(record, arguments.trial, as_json=arguments.json)
+    if arguments.accept_keys is not None:
+        change = consent_to_keys(record.folder, arguments.accept_keys)
+        if arguments.json:
+            print(json.dumps(asdict(change), indent=2))
+        say(f"the device accepts the keys ({change.summary}) when it next reaches the hub")
+        return 0
+    if arguments.trust is not None:
+        run = record.trust(arguments.trust)
+    elif arguments.approve is not None:
+        run = record.approve(arguments.approve)
+    else:
+        return list_site_runs(record, as_json=arguments.json)
+    if arguments.json:
+        print(json.dumps(asdict(run), indent=2))
+    else:
+        print("\n".join(site_table(record, [run])), flush=True)
+    _print_next_steps(record, run)
+    return 0
+
+
+def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
+    """Try a waiting run on one batch, and print the output. Return 0 if it has worked, and otherwise 1."""
+    from roleml.hub.at_site.trial import try_run
+
+    has_worked, output = try_run(record, id)
+    if as_json:
+        print(json.dumps({"has_worked": has_worked, "output": output}, indent=2))
+    else:
+        print(printable(output, indent=""), flush=True)
+    if not has_worked:
+        say(f"the trial of run {id} has failed. RoleML has sent nothing; the output may quote your data")
+        return 1
+    say(f"the trial of run {id} has worked. RoleML has sent nothing")
     return 0
 
 

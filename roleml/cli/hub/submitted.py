@@ -84,15 +84,17 @@ def run_fetch(arguments: argparse.Namespace) -> int:
 
 
 def run_devices(arguments: argparse.Namespace) -> int:
-    """List the devices of a hub, with their labels, their versions, and what they do."""
+    """List the devices of a hub, with their labels, their versions, and what they do. Those that work for
+    you also show their data sets, their rules and their remaining privacy budget.
+    """
     from roleml.hub.common.status_text import device_table
 
     with connected(arguments) as client:
-        devices = client.overview().devices
+        devices = client.overview().all_devices
     print(
         json.dumps(list(map(asdict, devices)), indent=2)
         if arguments.json
-        else "\n".join(device_table(devices))
+        else "\n".join(device_table(devices, details=True))
     )
     return 0
 

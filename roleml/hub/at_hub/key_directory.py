@@ -54,13 +54,18 @@ class KeyDirectory:
         """
         if not told.key:
             return None
+        keys, current_fingerprint = self.offer(settings)
+        if told.keys_seen == current_fingerprint:
+            return None
+        return keys
+
+    def offer(self, settings: HubSettings) -> tuple[dict[str, str], str]:
+        """Return the public keys of all admitted devices by name, and their fingerprint."""
         with self._lock:
             if self._offer is None or self._offer[2] is not settings:
                 keys = {name: key for name, key in self._load_keys().items() if settings.is_device(name)}
                 self._offer = keys, fingerprint(keys), settings
-            if told.keys_seen == self._offer[1]:
-                return None
-            return self._offer[0]
+            return self._offer[:2]
 
     def _load_keys(self) -> dict[str, str]:
         if self._keys is None:

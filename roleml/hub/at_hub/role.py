@@ -28,6 +28,7 @@ from roleml.hub.common.submission import RESERVED, Submission
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.folder import HUB_RECORD
+from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
@@ -187,6 +188,7 @@ class Hub(Role, Runnable):
                 if now > self._heard + QUIET_S:
                     self._schedule.excuse_devices(self._heard + QUIET_S, now)
                 self._heard = now
+            _, self._schedule.key_fingerprint = self._keys.offer(settings)
             self._schedule.check_in(name, state, now)
             orders = self._schedule.orders(name)
         return asdict(replace(orders, keys=self._keys.news_for(state, settings)))
@@ -204,6 +206,14 @@ class Hub(Role, Runnable):
                 if each.token == token:
                     return self._submissions[self._schedule.tickets[each.number].digest]
         return None
+
+    @Service(expand=True)
+    def get_admission(self, caller: RoleInstanceID) -> dict[str, Any]:
+        """Return the hub's `version`, and as `is_admitted` whether the caller is a device or a user of it."""
+        name = caller.actor_name
+        settings = self._settings()
+        is_admitted = name == HUB or settings.is_device(name) or settings.is_user(name)
+        return {"version": version_with_commit(), "is_admitted": is_admitted}
 
     # for users; the broker stores their tasks while the hub is offline
 
@@ -230,6 +240,7 @@ class Hub(Role, Runnable):
                 tickets[number] = Ticket(
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
+                tickets[number].submitted = time.time()
                 tickets[number].labelled = {label: [] for label in study.labels}
                 self._submissions[submission.digest] = packed
                 self._applied = None
@@ -296,12 +307,14 @@ class Hub(Role, Runnable):
         """Return the caller's `Overview`, or only one run of it."""
         schedule = self._schedule
         now = time.time()
+        user = caller.actor_name
+        admitted = self._settings().devices or ()
         with self._as_user(caller, number) as visible:
-            runs = [
-                run_view(schedule, each, now) for each in visible.values() if number in (None, each.number)
-            ]
-            devices = device_views(schedule, visible, now) if number is None else []
-            return asdict(Overview(caller.actor_name, runs, devices))
+            if number is not None:
+                return asdict(Overview(user, [run_view(schedule, visible[number], now)]))
+            runs = [run_view(schedule, each, now) for each in visible.values()]
+            invited = [name for name in admitted if name not in schedule.members]
+            return asdict(Overview(user, runs, device_views(schedule, visible, now, user), invited))
 
     @Service(expand=True)
     def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:

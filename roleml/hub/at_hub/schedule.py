@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field
 
+from roleml.hub.at_hub.consent import describe_missing_consent, devices_without_consent
 from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, Assignment, CheckIn, Orders
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.conductor.fleet import FleetOptions
@@ -57,6 +58,11 @@ class Ticket:
     changed_data: list[str] = field(default_factory=list)
     #: see `Assignment.labelled`
     labelled: dict[str, list[str]] = field(default_factory=dict)
+    submitted: float | None = None
+    #: the last error of each device that has failed in every round
+    failures: dict[str, str] = field(default_factory=dict)
+    #: the devices that it began without, each with those that had not accepted its key
+    left_out: dict[str, list[str]] = field(default_factory=dict)
 
     @property
     def needed(self) -> int:
@@ -69,6 +75,7 @@ class Ticket:
         self.token = _new_token()
         self.hosts = {}
         self.waits = True
+        self.failures = {}
 
 
 @dataclass
@@ -104,6 +111,8 @@ class _Roster:
     refusals: dict[str, str] = field(default_factory=dict)
     #: the device that each actor would get; None after a change
     hosts: dict[str, str] | None = None
+    #: see `Ticket.left_out`; it is computed together with `hosts`
+    left_out: dict[str, list[str]] = field(default_factory=dict)
 
 
 class Schedule:
@@ -128,6 +137,8 @@ class Schedule:
         #: True if the next `advance` has to look at the queue
         self._has_news = True
         self._ended: list[Ticket] = []
+        #: the fingerprint of the signing keys that the hub passes on
+        self.key_fingerprint = ""
 
     @property
     def open(self) -> list[Ticket]:
@@ -141,6 +152,24 @@ class Schedule:
             self._order = None
         if before is None or not before.online or _scheduling_state(before.told) != _scheduling_state(told):
             self._update_rosters(name)
+            self._record_failures(name, told)
+        if before is not None and before.told.unaccepted_keys != told.unaccepted_keys:
+            for roster in self._rosters.values():
+                roster.hosts = None
+
+    def _record_failures(self, name: str, told: CheckIn) -> None:
+        """Keep in each run's ticket whether a device has failed in every round, even after the end."""
+        if not told.parts:
+            return
+        for ticket in self.tickets.values():
+            activity = told.parts.get(ticket.token)
+            if activity is None or name not in ticket.hosts.values():
+                continue
+            # The stored copy of the ticket shares the dictionary, so it is replaced instead of changed.
+            if activity.failure:
+                ticket.failures = {**ticket.failures, name: activity.failure}
+            elif activity.state == "running":
+                ticket.failures = {other: error for other, error in ticket.failures.items() if other != name}
 
     def lose(self, name: str, now: float) -> None:
         """Mark a device as offline."""
@@ -174,12 +203,28 @@ class Schedule:
         return Orders(
             [
                 Assignment(
-                    each.number, each.owner, each.token, each.hosts, each.waits or name != HUB, each.labelled
+                    each.number,
+                    each.owner,
+                    each.token,
+                    each.hosts,
+                    each.waits or name != HUB,
+                    each.labelled,
+                    self._candidates(each, name),
                 )
                 for each in self.open
                 if name == HUB or name in self._roster(each).asked
             ]
         )
+
+    def _candidates(self, ticket: Ticket, name: str) -> list[str] | None:
+        """Return the devices that may take part in a queued run, if the owner of `name` approves runs."""
+        member = self.members.get(name)
+        if ticket.hosts or member is None or member.told.site is None:
+            return None
+        if member.told.site.rules.keys().isdisjoint(("approve", "ask_to_trust")):
+            return None
+        roster = self._roster(ticket)
+        return self._sort_machines(roster.asked - roster.refusals.keys())
 
     def activity(self, name: str, ticket: Ticket) -> Activity:
         """Return the last reported state of a run's process on the machine `name`."""
@@ -292,6 +337,11 @@ class Schedule:
         """Return True if a machine is online and not paused."""
         return name in self.members and self.members[name].works
 
+    def _has_seen_keys(self, name: str) -> bool:
+        """Return False if a device has yet to say which of the current signing keys it accepts."""
+        told = self.members[name].told
+        return told.unaccepted_keys is None or not told.key or told.keys_seen == self.key_fingerprint
+
     def _fits(self, name: str, ticket: Ticket) -> bool:
         """Return True if a device has the labels and the name that the run's section `fleet` asks for."""
         member = self.members.get(name)
@@ -353,12 +403,17 @@ class Schedule:
         roster = self._roster(ticket)
         roster.due = roster.undecided - roster.unapproved
         if roster.hosts is None:
-            roster.hosts = _assign_devices(ticket.actors, self._sort_machines(roster.able))
+            able = self._sort_machines(roster.able)
+            roster.left_out = devices_without_consent({name: self.members[name].told for name in able})
+            roster.hosts = _assign_devices(
+                ticket.actors, [name for name in able if name not in roster.left_out]
+            )
         hosts = roster.hosts
         devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
             lack = f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
-            return lack + self._describe_wishes(ticket) + self._describe_absent(roster)
+            lack += self._describe_wishes(ticket) + self._describe_absent(roster)
+            return "; ".join(filter(None, [lack, describe_missing_consent(roster.left_out)]))
         unapproved = roster.unapproved & devices
         if unapproved:
             return f"it waits for the approval of {abbreviate_names(self._sort_machines(unapproved))}"
@@ -366,6 +421,9 @@ class Schedule:
         reserved |= devices
         if roster.due:
             return "the devices are being asked"
+        if not all(map(self._has_seen_keys, devices)):
+            self._has_news = True  # the fingerprint may change without news of these devices
+            return "the devices are comparing their keys"
         if not self._works(HUB):
             return f"the hub is paused: {self.members[HUB].told.paused}"
         away = {name: self.members[name] for name in roster.asked - roster.able - roster.refusals.keys()}
@@ -383,6 +441,8 @@ class Schedule:
         ticket.state = "running"
         ticket.hosts = hosts
         ticket.began = now
+        if len(hosts) != len(ticket.actors):
+            ticket.left_out = roster.left_out
         ticket.labelled = {
             label: [name for name in hosts.values() if label in self.members[name].told.labels]
             for label in ticket.labelled
@@ -421,11 +481,19 @@ class Schedule:
 def _scheduling_state(told: CheckIn) -> object:
     """Return the part of a check-in on which rosters and starts depend. The rest changes each second."""
     faults = {
-        t: (each.error, each.data_changed)
-        for t, each in told.parts.items()
-        if each.error or each.data_changed
+        token: (each.error, each.data_changed, each.failure)
+        for token, each in told.parts.items()
+        if each.error or each.data_changed or each.failure
     }
-    return told.labels, told.max_runs, told.paused, told.verdicts, told.unapproved, faults
+    return (
+        told.labels,
+        told.max_runs,
+        told.paused,
+        told.verdicts,
+        told.unapproved,
+        told.unaccepted_keys,
+        faults,
+    )
 
 
 def _set_membership(names: set[str], name: str, is_included: bool) -> None:

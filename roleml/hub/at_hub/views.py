@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from roleml.hub.at_hub.consent import describe_missing_consent
 from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
 from roleml.hub.common.checksums import changed_data_warning
 from roleml.hub.common.messages import HUB, OPEN, Activity, DeviceView, RunView
@@ -16,37 +17,54 @@ HANGING_S = 60.0
 
 def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     """Describe a run, with the state of each device that it waits for."""
-    is_open = ticket.state in OPEN
-    awaited = _awaited_machines(schedule, ticket)
-    server = schedule.activity(HUB, ticket) if is_open else ticket.last
+    if ticket.state in OPEN:
+        server = schedule.activity(HUB, ticket)
+        present = len(set(schedule.present(ticket)) - ticket.failures.keys())
+    else:
+        server = ticket.last
+        present = ticket.present
+        if ticket.failures:  # a device may report its failure after the end
+            without_fault = set(ticket.hosts.values()) - {*ticket.failures, *ticket.refusals}
+            present = min(present, len(without_fault))
+    waiting = {}
+    hanging = []
+    for name, activity in _awaited_machines(schedule, ticket).items():
+        absence = _describe_absence(schedule, name, ticket, now)
+        waiting[name] = absence or _describe_work(activity)
+        if _seems_to_hang(activity) and not absence:
+            hanging.append(name)
+    warnings = []
+    if ticket.changed_data:
+        warnings.append(changed_data_warning(ticket.changed_data))
+    if ticket.left_out:
+        warnings.append(
+            f"it began without {', '.join(ticket.left_out)}: {describe_missing_consent(ticket.left_out)}"
+        )
     return RunView(
         ticket.number,
         ticket.owner,
         ticket.name,
         ticket.state,
         ticket.reason,
-        server.position,
-        server.metrics,
-        0.0 if ticket.began is None else (ticket.ended or now) - ticket.began,
-        ticket.hosts,
-        len(schedule.present(ticket)) if is_open else ticket.present,
-        {
-            name: _describe_absence(schedule, name, ticket, now) or _describe_work(each)
-            for name, each in awaited.items()
-        },
-        [
-            name
-            for name, each in awaited.items()
-            if _seems_to_hang(each) and not _describe_absence(schedule, name, ticket, now)
-        ],
-        ticket.refusals,
-        schedule.undecided(ticket) if ticket.state == "queued" else [],
-        [changed_data_warning(ticket.changed_data)] if ticket.changed_data else [],
+        position=server.position,
+        metrics=server.metrics,
+        seconds=0.0 if ticket.began is None else (ticket.ended or now) - ticket.began,
+        hosts=ticket.hosts,
+        present=present,
+        waiting=waiting,
+        hanging=hanging,
+        refusals=ticket.refusals,
+        undecided=schedule.undecided(ticket) if ticket.state == "queued" else [],
+        warnings=warnings,
+        failures=ticket.failures,
+        submitted=ticket.submitted or ticket.began or ticket.ended,
     )
 
 
-def device_views(schedule: Schedule, visible: Collection[int], now: float) -> list[DeviceView]:
-    """Describe the devices. Only the ``visible`` runs are named."""
+def device_views(
+    schedule: Schedule, visible: Collection[int], now: float, user: str = ""
+) -> list[DeviceView]:
+    """Describe the devices for a user. Only the runs with the numbers in `visible` are named."""
     views = []
     running = {each.number: set(each.hosts.values()) for each in schedule.open if each.hosts}
     for name in sort_naturally([name for name in schedule.members if name != HUB]):
@@ -61,7 +79,21 @@ def device_views(schedule: Schedule, visible: Collection[int], now: float) -> li
             state = "paused"
             detail = member.told.paused
         told = member.told
-        views.append(DeviceView(name, state, detail, told.labels, told.version, told.min_count))
+        site = None
+        if told.works_for is None or user in told.works_for:
+            site = told.site
+        views.append(
+            DeviceView(
+                name,
+                state,
+                detail,
+                told.labels,
+                told.version,
+                told.min_count,
+                site,
+                told.unaccepted_keys or [],
+            )
+        )
     return views
 
 

@@ -6,14 +6,14 @@ import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
-import roleml
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
+from roleml.hub.at_site.trial import WaitingRuns
 from roleml.hub.common.messages import (
     BUSY_S,
     HUB,
@@ -28,10 +28,12 @@ from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.censor import public_check_in
-from roleml.hub.site_rules.keyring import Keyring
-from roleml.hub.site_rules.policy import refusal_reason, use_of
+from roleml.hub.site_rules.description import describe_site
+from roleml.hub.site_rules.keyring import Keyring, fingerprint
+from roleml.hub.site_rules.policy import judge_run, refusal_reason
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
 from roleml.shared.usage import CommandError
 
@@ -68,6 +70,7 @@ class Device(Role, Runnable):
         super().__init__()
         self._keys = keys or Keyring()
         self._record = record
+        self._waiting = record and WaitingRuns(record.folder)
         self._settings = settings
         self._parts = parts
         self._submissions: dict[str, bytes] = {}
@@ -96,7 +99,19 @@ class Device(Role, Runnable):
             if news != said and not self._ended:
                 said = news
                 logger.info("%s", news)
+            self._store_for_trials(self._unapproved)
             self._due.wait(BUSY_S if self._judged or self._parts.activities() else IDLE_S)
+        self._store_for_trials([])  # the settings may change while the device is off
+
+    def _store_for_trials(self, tokens: list[str]) -> None:
+        """Let the owner try the runs with these tokens, under the current settings."""
+        if self._waiting is None:
+            return
+        runs = {}
+        for token, judged in self._judged.items():
+            if token in tokens and judged.submission is not None:
+                runs[judged.submission.digest] = (judged.basis[1], self._submissions[token])
+        self._waiting.update(self._settings(), runs)
 
     def stop(self) -> None:
         self._ended = True
@@ -107,7 +122,7 @@ class Device(Role, Runnable):
         settings = self._settings()
         parts = self._parts
         told = CheckIn(
-            roleml.__version__,
+            version_with_commit(),
             settings.labels,
             settings.max_runs,
             parts.paused(),
@@ -115,12 +130,17 @@ class Device(Role, Runnable):
             parts.activities(),
             unapproved=self._unapproved,
             min_count=settings.least_rows,
-            **self._keys.told(settings),
+            site=describe_site(settings),
+            works_for=settings.works_for,
+            **self._keys.check_in_fields(settings),
         )
         public = told if settings.name == HUB else public_check_in(told, settings.own_folder)
         orders = from_mapping(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
         if not orders.refusal and self._keys.update(settings, orders.keys):
             self._judged = {}
+            self._due.set()
+        if orders.keys is not None and fingerprint(orders.keys) != told.keys_seen:
+            self._due.set()  # runs wait until the hub knows which keys this device accepts
         found = {each.token: self._fetch_submission(each.token) for each in orders.runs}
         self._submissions = {token: packed for token, packed in found.items() if packed}
         runs = [each for each in orders.runs if each.token in self._submissions]
@@ -143,29 +163,37 @@ class Device(Role, Runnable):
         return packed
 
     def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
+        """Check a run against the settings and the accepted keys, or return the cached result."""
         known = self._judged.get(run.token)
         if known is not None and known.basis == (settings, run):
             return known
         submission = None
-        use = Use()
+        result: Use | str
         try:
             submission = Submission.unpack(self._submissions[run.token])
-            reason = refusal_reason(settings, run, submission) or self._keys.refusal(run.hosts.values())
-            if not reason and self._record is not None:
-                use = use_of(settings, run, submission)
+            if self._record is None:
+                result = refusal_reason(settings, run, submission) or Use()
+            else:
+                result = judge_run(settings, run, submission)
         except Exception as error:  # noqa: BLE001  # no submission may end the thread of a device
-            reason = f"RoleML {roleml.__version__} cannot read the run: {error}"
-        if reason:
-            logger.warning("refused run %d of %s: %s", run.number, run.owner, reason)
-        return _Judged((settings, run), reason or use, submission)
+            result = f"RoleML {version_with_commit()} cannot read the run: {error}"
+        if isinstance(result, Use):
+            result = self._keys.refusal(run.hosts.values()) or result
+        if isinstance(result, str):
+            logger.warning("refused run %d of %s: %s", run.number, run.owner, result)
+        return _Judged((settings, run), result, submission)
 
     def _verdict(self, settings: DeviceSettings, run: Assignment) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted run, or None until approval."""
         judged = self._judged[run.token]
         if self._record is None:
             return judged.result if isinstance(judged.result, str) else ""
+        result = judged.result
+        sites = list(run.hosts.values()) or run.candidates
+        if isinstance(result, Use) and sites is not None:
+            result = replace(result, other_sites=sorted(name for name in sites if name != settings.name))
         try:
-            return self._record.verdict(run, judged.submission, judged.result, asks=settings.approve)
+            return self._record.verdict(run, judged.submission, result, asks=settings.approve)
         except (OSError, CommandError) as error:
             reason = _UNRECORDED if isinstance(error, OSError) else _LATER_RECORD
             if self._verdicts.get(run.token) != reason:

@@ -48,6 +48,22 @@ class Activity:
     nbytes: int = 0
     #: true if the device's data differ from those with which the run began
     data_changed: bool = False
+    #: the last error, as long as all work of the device for this run has failed
+    failure: str = ""
+
+
+@dataclass(frozen=True)
+class SiteDescription:
+    """The facts about a site that the users for whom it works may read."""
+
+    #: the names of its data sets; `*` stands for any name
+    data: list[str] = field(default_factory=list)
+    #: its rules, as a device's file would have them, but without the names of removed columns
+    rules: dict[str, Any] = field(default_factory=dict)
+    #: the data sets from which the rule `columns` removes some
+    restricted: list[str] = field(default_factory=list)
+    #: the epsilon that is left for each data set, rounded down
+    budget_left: dict[str, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -69,6 +85,11 @@ class CheckIn:
     unapproved: list[str] = field(default_factory=list)
     #: the lowest `min_count` that it accepts
     min_count: int = 1
+    #: its description, and the users who may read it; None stands for all users
+    site: SiteDescription | None = None
+    works_for: list[str] | None = None
+    #: the devices whose keys its owner has yet to accept; None without keys, and in earlier versions
+    unaccepted_keys: list[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -85,6 +106,8 @@ class Assignment:
     waits: bool = True
     #: for each label by which the run divides its devices, those that had it at the start
     labelled: dict[str, list[str]] = field(default_factory=dict)
+    #: the devices that may take part in a queued run; only for a device whose owner decides about runs
+    candidates: list[str] | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         if not self.token.isalnum():  # it becomes the name of a folder
@@ -125,6 +148,10 @@ class RunView:
     #: the devices that have not yet said whether they accept the run
     undecided: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    #: the last error of each device that has failed in every round
+    failures: dict[str, str] = field(default_factory=dict)
+    #: the time of its submission in seconds since 1970, if the hub knows it
+    submitted: float | None = None
 
 
 @dataclass(frozen=True)
@@ -132,12 +159,15 @@ class DeviceView:
     """A device, as a user sees it."""
 
     name: str
-    #: free, busy, paused or offline
+    #: free, busy, paused, offline or invited
     state: str
     detail: str = ""
     labels: list[str] = field(default_factory=list)
     version: str = ""
     min_count: int = 1
+    #: None if it does not work for this user, or has not described itself
+    site: SiteDescription | None = None
+    unaccepted_keys: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -147,6 +177,13 @@ class Overview:
     user: str
     runs: list[RunView] = field(default_factory=list)
     devices: list[DeviceView] = field(default_factory=list)
+    #: the devices in the hub's file that have never joined
+    invited: list[str] = field(default_factory=list)
+
+    @property
+    def all_devices(self) -> list[DeviceView]:
+        """The devices that have joined, followed by those that are only invited."""
+        return [*self.devices, *(DeviceView(name, "invited", "has not joined") for name in self.invited)]
 
 
 def from_mapping(cls: type[T], value: Any) -> T:

@@ -45,6 +45,8 @@ class Line:
     #: set by `Record.add`: the local time in ISO 8601, and the hash of the line before
     time: str = ""
     previous: str = ""
+    #: in the event `trusted`: the SHA-256 of the submission whose code may run
+    code_digest: str = ""
 
 
 class Record:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+#: the remark after each fact that the device cannot verify
+HUBS_WORD = "(on the hub's word)"
+
 
 @dataclass(frozen=True)
 class Use:
@@ -21,6 +24,15 @@ class Use:
     epsilon: float | None = None
     #: true if the run has a signature that the device trusts, so that it may bring any code
     signed: bool = False
+    #: the SHA-256 of the submission, if its code may only run after the owner has trusted this very one
+    code_digest: str = ""
+    model: str = ""
+    #: the number of rounds in the configuration. The hub runs the server, and so could ask for more
+    rounds: int | None = None
+    #: the submitter's own words
+    purpose: str = ""
+    #: the other sites that take part or may do so, as the hub says; None if it has not said
+    other_sites: list[str] | None = None
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -35,10 +47,20 @@ class Use:
 
     def lines(self) -> list[tuple[str, str]]:
         """Return labelled lines for the owner of the site."""
-        code = "its own, signed, with all rights of the device" if self.signed else "only installed code"
+        code = "only installed code"
+        if self.signed:
+            code = "its own, signed, with all rights of the device"
+        other_sites = "the hub has not named them"
+        if self.other_sites is not None:
+            other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         return [
+            ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
+            ("model", self.model),
+            ("rounds", f"{self.rounds} {HUBS_WORD}" if self.rounds else ""),
+            ("other sites", other_sites),
             ("roles", ", ".join(self.roles)),
             ("code", code),
+            ("digest", self.code_digest),
             ("data", ", ".join(self.data) or "none"),
             ("columns", "all that the rules allow" if self.columns is None else ", ".join(self.columns)),
             ("protection", "; ".join(self.protection) or "none"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -12,6 +13,8 @@ from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
 MOST_NAMES = 8
+#: the words between the obstacles in one refusal
+ALSO = ". Also, "
 #: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
 _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 #: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
@@ -45,7 +48,7 @@ def state_and_refusals(run: RunView) -> list[str]:
         causes[origin] = cause
     return [
         joint.join(filter(None, [run.state, reason])),
-        *(f"{who}: {why}" for who, why in _group_by_text(causes)),
+        *(f"{who}: {obstacle}" for who, why in _group_by_text(causes) for obstacle in why.split(ALSO)),
     ]
 
 
@@ -68,11 +71,16 @@ def plain_error(text: str) -> str:
 def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     """Return lines with the reason for a run's state, its refusals and warnings, and the awaited devices."""
     verb = "waiting for" if run.state in OPEN else "not yet ended on"
-    return [
-        *state_and_refusals(run)[not run.reason :],
-        *(f"warning: {each}" for each in run.warnings if warnings),
-        *(f"{verb} {who} ({why})" for who, why in _group_by_text(run.waiting)),
-    ]
+    lines = state_and_refusals(run)
+    if not run.reason:  # the first line would only repeat the state
+        del lines[0]
+    causes = {name: split_failure(error)[2] for name, error in run.failures.items()}
+    for who, cause in _group_by_text(causes):
+        if f"{who}: {cause}" not in lines:
+            lines.append(f"{who} failed in every round: {cause}")
+    if warnings:
+        lines += [f"warning: {each}" for each in run.warnings]
+    return lines + [f"{verb} {who} ({why})" for who, why in _group_by_text(run.waiting)]
 
 
 def run_table(runs: Sequence[RunView]) -> list[str]:
@@ -87,17 +95,44 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
     return lines
 
 
-def device_table(devices: Sequence[DeviceView]) -> list[str]:
+def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> list[str]:
+    """Return a row for each device. With `details`, its data sets and rules follow below it."""
     if not devices:
         return ["no devices; 'roleml join' adds this machine"]
     rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
-    return align_columns([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+    head, *rest = align_columns([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+    lines = [head]
+    for device, row in zip(devices, rest, strict=True):
+        lines.append(row)
+        if details:
+            lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
+    return lines
+
+
+def device_details(device: DeviceView) -> list[tuple[str, str]]:
+    """Return labelled lines with a device's missing consent, data sets, rules and remaining budget."""
+    lines = []
+    if device.unaccepted_keys:
+        lines.append(("keys", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
+    site = device.site
+    if site is None:
+        return lines
+    for name in site.data:
+        text = "one data set, under any name" if name == "*" else name
+        if name in site.restricted:
+            text += ", without some columns"
+        if name in site.budget_left:
+            text += f", with about {site.budget_left[name]:.3g} of its epsilon left"
+        lines.append(("data", text))
+    for key, rule in site.rules.items():
+        lines.append((key, json.dumps(rule, ensure_ascii=False, default=str, skipkeys=True).replace('"', "")))
+    return lines
 
 
 def status_lines(overview: Overview) -> list[str]:
     """Return the devices, and the runs that have not ended."""
     runs = [run for run in overview.runs if run.state in OPEN]
-    lines = device_table(overview.devices)
+    lines = device_table(overview.all_devices)
     if runs:
         lines += ["", *run_table(runs)]
     return lines

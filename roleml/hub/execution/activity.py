@@ -67,6 +67,12 @@ class Reporter:
         with self._lock:
             self._activity = replace(self._activity, **fields)
 
+    def report_failure(self, failure: str) -> None:
+        """Set `Activity.failure`, and report at once: a short run may end before the next report."""
+        with self._lock:
+            self.update(failure=failure)
+            self._write_report()
+
     def on_progress(self, progress: Progress) -> None:
         """Put the current round and its main metrics into the next report."""
         metrics = list(progress.steps[-1].metrics.items()) if progress.steps else []

@@ -55,6 +55,8 @@ class Network:
         self.commands: set[str] = set()
         #: returns the body that leaves this machine in place of that of a message
         self.censor: Callable[[Envelope, Body], Body] = lambda _, body: body
+        #: is called with each call or answer that leaves this machine, after the censor
+        self.on_sent: Callable[[Envelope, Body], object] = lambda *_: None
         for actor in actors:
             self.session(actor)
 
@@ -117,7 +119,10 @@ class _RunTransport(Transport):
             e._replace(source=self._address_at_broker(e.source), target=self._address_at_broker(e.target))
             for e in envelopes
         ]
-        self._inner.send(outer, self._network.censor(envelopes[0], body) if envelopes else body)
+        if envelopes:
+            body = self._network.censor(envelopes[0], body)
+            self._network.on_sent(envelopes[0], body)
+        self._inner.send(outer, body)
 
     def offer(self, endpoint: str, channel: str) -> None:
         self._network.on_declared(self._inner.name, endpoint, channel + self._network.suffix)

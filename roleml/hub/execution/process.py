@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -27,9 +28,10 @@ from roleml.core.context import Context
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.common.checksums import PartChecksum
-from roleml.hub.common.messages import HUB
+from roleml.hub.common.messages import HUB, Assignment
 from roleml.hub.common.submission import RECORDER, SCRIPT_FILE, Submission
 from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.failures import FailureWatch
 from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
 from roleml.hub.execution.own_scores import keep_own_scores
@@ -39,7 +41,6 @@ from roleml.hub.site_rules.censor import Censor
 from roleml.hub.site_rules.enforcement import check_rules, floors_for, require_honoured
 from roleml.hub.site_rules.policy import (
     Allowed,
-    is_trusted,
     proposal_of,
     refusal_reason,
     require_sums,
@@ -48,6 +49,8 @@ from roleml.hub.site_rules.policy import (
 )
 from roleml.hub.site_rules.proposal import data_at
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.tracebacks import ERROR_LOG, ErrorLog, SubmittedCode
+from roleml.hub.site_rules.trust import is_trusted
 from roleml.library.floors import impose, pay_with
 from roleml.library.models.sent_weights import provide_weights
 from roleml.library.secure import KEYS
@@ -89,16 +92,18 @@ class _Builder(ActorBuilder):
         )
 
 
-class _Process:
+class RunProcess:
     """The actors of one run on this machine, from the submission in the folder of its part."""
 
-    def __init__(self, folder: Path, job: Job, reporter: Reporter) -> None:
+    def __init__(self, folder: Path, job: Job, reporter: Reporter, placed: Assignment | None = None) -> None:
+        """`placed` has the devices of the actors if the job's run is still queued, as in a trial."""
+        placed = placed or job.assignment
         self._folder = folder
         self._job = job
         self._reporter = reporter
         self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
-        self._study = self._submission.study.with_labels(job.assignment.labelled)
-        self._hosts = job.assignment.hosts
+        self._study = self._submission.study.with_labels(placed.labelled)
+        self._hosts = placed.hosts
         self._configs = self._study.configs(self._hosts)
         self._actors: dict[str, Actor] = {}
         #: the configurations of this machine's actors, with its own paths
@@ -127,6 +132,8 @@ class _Process:
             {path: name if name in settings.data else "data" for name, path in data.items()},
             self._study.texts,
             lenient=run.signed and not settings.rules_in_force,
+            code=SubmittedCode(self._folder / "code", self._study.files),
+            error_log=ErrorLog(Path(self._job.results, ERROR_LOG)),
         )
         self._network.censor = self.censor.body
         if settings.rules_in_force:
@@ -178,8 +185,12 @@ class _Process:
 
     def _serve(self) -> None:
         """Build and start the device's actor, with the journal that the server asks, and wait for its end."""
-        self._build_actors()
+        self.build_actors()
         ((name, actor),) = self._actors.items()
+        roles = {role: actor.roles[role] for role in self._configs[name]["roles"]}
+        failures = FailureWatch(roles, self._folder / "failure.txt", self._reporter.report_failure)
+        failures.restore()
+        self._network.on_sent = failures.observe
         checksum = PartChecksum(self._folder, self._local, self._job.secret)
         add_journal(actor, checksum, used_data_sets(self._local, self._job.settings.data, self._study))
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
@@ -211,7 +222,7 @@ class _Process:
             self._configs |= server.saving_model(
                 {name: self._configs[name] for name in self._local_actor_names()}
             )
-            self._build_actors()
+            self.build_actors()
             server.begin(self._actors, self._local)
             if is_stopped:
                 raise Interruption(END)
@@ -224,7 +235,7 @@ class _Process:
             self._reporter.update(state="running")
             server.conduct(recording, self._configs)
 
-    def _build_actors(self) -> None:
+    def build_actors(self) -> list[Actor]:
         """Build this machine's actors with its own paths, in the run's network, without starting them."""
         settings = self._job.settings
         results = self._job.results
@@ -246,6 +257,7 @@ class _Process:
             with wrapped_transports(self._network.connect):
                 self._actors[name] = builder.build()
             self._reporter.actors.append(self._actors[name])
+        return list(self._actors.values())
 
     def _local_actor_names(self) -> list[str]:
         """Return the names of this machine's actors."""
@@ -295,9 +307,9 @@ def main(folder: Path) -> NoReturn:
     leads = job.settings.name == HUB
     # SIGTERM kills a server: in a clean stop, its Conductor would cancel the run.
     with StopSignals(lambda _: None, [END] if leads else [END, signal.SIGTERM]):
-        censor = Censor()
+        censor = Censor(error_log=ErrorLog(Path(job.results, ERROR_LOG)))
         try:
-            process = _Process(folder, job, reporter)
+            process = RunProcess(folder, job, reporter)
             if not leads:
                 process.keep_rules()
                 censor = process.censor
@@ -312,9 +324,10 @@ def main(folder: Path) -> NoReturn:
             logger.warning("%s", error)
             reporter.leave(NO_BROKER)
         except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
-            reporter.leave(
-                FAILED, state="failed", error=describe(error) if leads else censor.error(describe(error))
-            )
+            text = describe(error)
+            if not leads:
+                text = censor.error(text, traceback.format_exc())
+            reporter.leave(FAILED, state="failed", error=text)
         reporter.leave(0, state="finished")
 
 

@@ -24,6 +24,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.site_rules.trust import with_trusted_digest
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL
@@ -75,6 +76,10 @@ class Job:
         """Return the job in the folder of a part. Raises CommandError if it has a later format."""
         file = folder / JOB
         return from_mapping(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
+
+    def write(self, folder: Path) -> None:
+        """Store the job in the folder of a part."""
+        (folder / JOB).write_text(json.dumps(asdict(self)), encoding="utf-8")
 
 
 def process_environment(settings: DeviceSettings, machine_folder: Path, broker: str) -> dict[str, str]:
@@ -214,6 +219,8 @@ class Supervisor:
             if part.child is None:
                 if token not in wanted:
                     del self._parts[token]
+                    if part.activity.failure and not part.activity.error:
+                        self._record_bytes(part, part.counted, f"in every round: {part.activity.failure}")
                     logger.info("run %d has ended here", part.assignment.number)
             elif part.child.exit_code is not None:
                 self._handle_exit(part, part.child.exit_code, now)
@@ -268,7 +275,7 @@ class Supervisor:
     def _start_process(self, part: _Part, packed: bytes) -> None:
         """Write the job and the `packed` submission into the part's folder, and start its process."""
         run = part.assignment
-        settings = replace(self._settings(), broker=None, password=None)
+        settings = self._settings().without_login()
         folder = self._folder / "parts" / run.token
         results = self._folder / "runs" / str(run.number)
         environment = process_environment(settings, self._folder, self._broker)
@@ -280,8 +287,9 @@ class Supervisor:
             folder.mkdir(parents=True, exist_ok=True)
             results.mkdir(parents=True, exist_ok=True)
             (folder / SUBMISSION).write_bytes(packed)
-            job = Job(run, settings, str(results), machine_secret(self._folder))
-            (folder / JOB).write_text(json.dumps(asdict(job)), encoding="utf-8")
+            if self._record is not None:
+                settings = with_trusted_digest(settings, run.owner, self._record.trusted_digest(run))
+            Job(run, settings, str(results), machine_secret(self._folder)).write(folder)
             part.child = self._children.run(
                 f"run {run.number}",
                 [sys.executable, "-m", "roleml.hub.execution.process", str(folder)],
@@ -309,7 +317,9 @@ class Supervisor:
                 part.crashes = 0
             if not excused:
                 part.crashes += 1
-            part.activity = Activity(position=part.activity.position, metrics=part.activity.metrics)
+            part.activity = Activity(
+                position=part.activity.position, metrics=part.activity.metrics, failure=part.activity.failure
+            )
             if part.crashes >= MOST_CRASHES:
                 how = signal_name(code) if code < 0 else f"exit code {code}"
                 part.activity = Activity("failed", f"its process died {MOST_CRASHES} times ({how})")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import math
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -75,6 +76,11 @@ class Ledger:
         with self._file.with_suffix(".lock").open("ab") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
+
+
+def round_budget_down(left: float, total: float) -> float:
+    """Round the rest of a budget down to twentieths of its total. Further digits would reveal row counts."""
+    return math.floor(max(left, 0) / total * 20 * ROUNDING) * total / 20
 
 
 def _paths_overlap(first: str, second: str) -> bool:

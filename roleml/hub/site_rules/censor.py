@@ -19,12 +19,14 @@ from typing import Any
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.role.types import Message
 from roleml.hub.common.messages import CheckIn
+from roleml.hub.site_rules.tracebacks import ErrorLog, SubmittedCode, is_exception_name
 from roleml.library.data.options import DataOptions
 from roleml.library.floors import headings
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 
 HIDDEN = "…"
+_REST_IN_LOG = " (the device's own log has the rest)"
 #: The packages whose messages may have cells, or numbers that describe single rows.
 _READING = tuple(
     f"roleml.library.{name}."
@@ -131,6 +133,8 @@ class Censor:
         submitted: the texts in the run's configuration. The submitter may have listed guesses of cells
             there, so they only pass in messages that cannot quote a cell.
         lenient: let all pass except paths and the messages about data. This is for signed code.
+        code: the run's signed code, whose files and lines an error may name.
+        error_log: the owner's file for complete tracebacks.
     """
 
     def __init__(
@@ -140,7 +144,11 @@ class Censor:
         submitted: Iterable[str] = (),
         *,
         lenient: bool = False,
+        code: SubmittedCode | None = None,
+        error_log: ErrorLog | None = None,
     ) -> None:
+        self._code = code
+        self._error_log = error_log
         #: the names that are public; the process adds the channels of its roles
         self.names = {*names, *_KINDS, *(each.name for each in fields(DataOptions))}
         self._submitted = set(submitted)
@@ -154,7 +162,9 @@ class Censor:
         if envelope.answer is Answer.FAILURE:
             failure = Failure.of_parts(self._codec.decode(body))
             traceback = without_paths(failure.traceback) if self._is_exempt(failure.traceback) else ""
-            value: Any = replace(failure, text=self.error(failure.text), traceback=traceback).parts()
+            value: Any = replace(
+                failure, text=self.error(failure.text, failure.traceback), traceback=traceback
+            ).parts()
         elif is_native and envelope.kind is Kind.EVENT and envelope.channel == "log":
             value = self._codec.decode(body)
             for record in value.args["records"]:
@@ -167,15 +177,25 @@ class Censor:
             return body
         return self._codec.encode(value)
 
-    def error(self, text: str) -> str:
-        """Return the public form of an error. If that lacks something, print all for the owner's log."""
+    def error(self, text: str, traceback: str = "") -> str:
+        """Return the public form of an error, with its place in signed code. The owner's logs get all."""
         public = self.text(text)
-        if public == text:
-            return text
-        sys.stderr.write(f"not sent in full: {text}\n")  # a logger would send it
-        if HIDDEN in public:
-            return f"{public} (the device's own log has the rest)"
+        if public != text:
+            sys.stderr.write(f"not sent in full: {text}\n")  # a logger would send it
+        is_shortened = public != text and HIDDEN in public
+        public += self._log_and_locate(traceback)
+        if is_shortened:
+            public += _REST_IN_LOG
         return public
+
+    def _log_and_locate(self, traceback: str) -> str:
+        """Write a traceback to the owner's log, and return its public part to append to the message."""
+        if self._error_log is not None:
+            self._error_log.add(traceback)
+        if self._code is None:
+            return ""
+        place = self._code.locate_error(traceback)
+        return place and f" [{place}]"
 
     def text(self, text: str) -> str:
         """Return a text without cells and local paths."""
@@ -190,9 +210,12 @@ class Censor:
     def _censor_log_line(self, text: str) -> str:
         """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
         message, has_traceback, _ = text.partition("\nTraceback (most recent call last):")
-        if not has_traceback or self._is_exempt(text):
+        if not has_traceback:
             return self.text(text)
-        return f"{self.text(message)} (the device's own log has the rest)"
+        place = self._log_and_locate(text)
+        if self._is_exempt(text):
+            return self.text(text)
+        return self.text(message) + place + _REST_IN_LOG
 
     def _censor_report(self, report: Any) -> Any:
         """Censor the error messages in an actor's status report, in place, and return the report."""
@@ -237,7 +260,7 @@ class Censor:
                 at += 1
                 continue
             word = found[0][1:-1] if quoted else found[0]
-            if _is_exception(word):
+            if word.endswith(("Error", "Exception", "Warning")) and is_exception_name(word):
                 cannot_see_cells = False
                 public = word
             else:
@@ -276,16 +299,3 @@ def _string_constants(value: Any) -> Iterator[str]:
     elif isinstance(value, tuple | frozenset):
         for each in value:
             yield from _string_constants(each)
-
-
-def _is_exception(word: str) -> bool:
-    """Tell whether a word is the name of a class of exceptions or warnings."""
-    if not word.endswith(("Error", "Exception", "Warning")):
-        return False
-    classes: list[type] = [BaseException]
-    while classes:
-        cls = classes.pop()
-        if cls.__name__ == word:
-            return True
-        classes += type.__subclasses__(cls)
-    return False

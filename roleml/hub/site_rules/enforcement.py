@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
-from functools import partial
-from itertools import permutations
+from itertools import islice, permutations
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger
+from roleml.hub.common.status_text import ALSO
+from roleml.hub.site_rules.advice import any_noise_advice, secure_sum_advice, site_noise_advice
+from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, round_budget_down
 from roleml.hub.site_rules.proposal import (
     SOURCES,
     Proposal,
@@ -48,43 +49,32 @@ _TRAINERS = ("epoch", "record-trainer", "script")
 
 
 def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
-    """Raise ValueError, with the name of the rule, if the configuration of a run breaks one.
+    """Raise ValueError if the configuration of a run breaks rules of the site. The error names them all.
 
     `digest` names the run in the ledger.
     """
     checks: dict[str, Callable[[DeviceSettings, Proposal], Iterator[str]]] = {
         "columns": _column_objections,
-        "epsilon": partial(_budget_objections, digest=digest),
+        "epsilon": lambda *_: islice(_budget_objections(settings, run, digest), 1),
         "requires": _required_step_objections,
         "min_count": _min_count_objections,
         "max_seconds": _time_limit_objections,
     }
+    rule_by_objection: dict[str, str] = {}
     for rule in (rule for rule in checks if rule in settings.rules_in_force):
         of_data = _reader_objections(settings, run) if rule in ("min_count", "columns", "epsilon") else ()
         for objections in (checks[rule](settings, run), of_data):
             for text in objections:
-                raise ValueError(f"its rule {rule!r} {text}")
+                rule_by_objection.setdefault(text, rule)
+    if rule_by_objection:
+        raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
 
 
 def require_secure_sum(run: Proposal) -> None:
     """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
     clients = (*_TRAINERS, "statistics-client", "tree-client")
     if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
-        raise ValueError(f"it has signing keys, so it answers only in secure sums; {_secure_sum_advice(run)}")
-
-
-def _secure_sum_advice(run: Proposal) -> str:
-    has_steps = any(options_of(role).get("updates") for role in (*run.own, *run.at_hub))
-    if has_steps:
-        return "add secure-sum at the end of 'updates'"
-    return "add 'updates: secure-sum'"
-
-
-def _own_noise_example(settings: DeviceSettings) -> str:
-    """Return an option with noise of the device, and with the secure sum if the device needs one."""
-    needs_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
-    steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
-    return f"updates: [{steps}{', secure-sum' if needs_sum else ''}]"
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {secure_sum_advice(run)}")
 
 
 def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
@@ -92,22 +82,57 @@ def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
     from roleml.library.data.strings import key_of  # needs NumPy, as data do
 
     for reading in readings_in(run.own):
-        rules = [rule for path, rule in _column_rules(settings) if data_at(reading, {ANY: path})]
+        rules = [rule for path, rule in column_rules(settings) if data_at(reading, {ANY: path})]
         if rules and reading.get("reader") is not None:
             yield READER_SEES_ALL
             return
         renamed = reading.get("rename") if isinstance(reading.get("rename"), Mapping) else {}
         original = {key_of(new): old for old, new in (renamed or {}).items() if isinstance(new, str)}
-        for name in columns_in(reading)[0] if rules else ():
-            keys = {key_of(name), key_of(original.get(key_of(name), name))}
-            if any(keys & set(map(key_of, rule.never)) for rule in rules):
-                yield f"forbids the column {name!r}; choose other columns"
-            for only in (rule.only for rule in rules if rule.only is not None):
-                if keys.isdisjoint(map(key_of, only)):
-                    yield f"does not allow the column {name!r}; choose from {', '.join(only) or 'none'}"
+        used_otherwise = set(columns_in({**reading, "group": None})[0])
+        for name in columns_in(reading)[0]:
+            spellings = [name, original.get(key_of(name), name)]
+            objection = _objection_to_column(spellings, rules, only_groups=name not in used_otherwise)
+            if objection:
+                yield objection
 
 
-def _column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
+def _objection_to_column(spellings: list[str], rules: list[Columns], *, only_groups: bool) -> str:
+    """Return why a run may not use a column, or an empty text.
+
+    Args:
+        spellings: the column's name in the run, and its name before `rename`.
+        rules: all rules `columns` for its table.
+        only_groups: True if the run names the column in `group`, and nowhere else.
+    """
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    def is_in(names: list[str]) -> bool:
+        return not set(map(key_of, spellings)).isdisjoint(map(key_of, names))
+
+    name = spellings[0]
+    never = [each for rule in rules for each in rule.never]
+    ask_owner = "to split by it, ask the site's owner to list it under 'group_only' instead"
+    if is_in(never):
+        return f"forbids the column {name!r}; {ask_owner if only_groups else 'choose other columns'}"
+    for rule in rules:
+        if is_in(rule.group_only):
+            if not only_groups:
+                return f"has the column {name!r} under 'group_only'; name it only in 'group'"
+        elif rule.only is not None and not is_in(rule.only):
+            choose = f"choose from {', '.join(without_columns(rule.only, never)) or 'none'}"
+            return f"does not allow the column {name!r}; {ask_owner if only_groups else choose}"
+    return ""
+
+
+def without_columns(names: list[str], removed: list[str]) -> list[str]:
+    """Return the distinct `names` that are not among `removed`, ignoring case, spaces and underscores."""
+    from roleml.library.data.strings import key_of  # needs NumPy, as data do
+
+    removed_keys = set(map(key_of, removed))
+    return [name for name in dict.fromkeys(names) if key_of(name) not in removed_keys]
+
+
+def column_rules(settings: DeviceSettings) -> list[tuple[str, Columns]]:
     """Return each path of data with each rule for it. Data for all runs are under any name."""
     return [
         (path, rule)
@@ -126,7 +151,7 @@ def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> 
     noise = run.noise
     assert budget is not None
     if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
-        yield f"needs noise that this device adds for the whole site; write {_own_noise_example(settings)}"
+        yield f"needs noise that this device adds for the whole site; {site_noise_advice(settings, run)}"
     if noise is None or not _adds_noise(run):
         yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
         return
@@ -149,8 +174,7 @@ def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> 
             yield f"cannot be checked, since {error}"
         else:
             if noise.epsilon > left + budget.total * (ROUNDING - 1):
-                # further digits depend on the number of rows
-                rest = math.floor(max(left, 0) / budget.total * 20 * ROUNDING) * budget.total / 20
+                rest = round_budget_down(left, budget.total)
                 yield (
                     f"has about {rest:.3g} of its budget of {budget.total:g} left, and the run costs "
                     f"{noise.epsilon:.3g}" + ("; lower 'epsilon'" if rest else "")
@@ -172,7 +196,7 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
         threshold = _required_threshold(sums)
         asked = (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:
-            yield f"needs the step secure-sum; {_secure_sum_advice(run)}"
+            yield f"needs the step secure-sum; {secure_sum_advice(run)}"
         if isinstance(asked, int) and asked < threshold:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
         sites = max(sums.sites, threshold)
@@ -181,7 +205,9 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
         if run.group is not None and run.group < sites:
             yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
     if settings.requires.noise is not None:
-        yield from _noise_objections(settings.requires.noise, run, _own_noise_example(settings))
+        yield from islice(
+            _noise_objections(settings.requires.noise, run, site_noise_advice(settings, run)), 1
+        )
 
 
 def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Iterator[str]:
@@ -198,7 +224,7 @@ def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Ite
         yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {example}"
     has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
     if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
-        yield "needs noise; add 'epsilon'"
+        yield f"needs noise; {any_noise_advice(run)}"
     epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
     if noise:
         epsilons.append(noise.epsilon or math.inf)
@@ -323,7 +349,7 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
         min_count=settings.least_rows,
         least_rows=1 if has_strong_noise else settings.least_rows,
         blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
-        columns=[{"path": path, **vars(rule)} for path, rule in _column_rules(settings)],
+        columns=[{"path": path, **vars(rule)} for path, rule in column_rules(settings)],
         steps=steps,
         sites=sites,
         threshold=threshold,

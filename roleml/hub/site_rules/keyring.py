@@ -7,13 +7,17 @@ could forge first keys, so the owners compare the fingerprint of all keys on ano
 from __future__ import annotations
 
 import hashlib
+import json
 import logging
 import os
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.secure import KEYS
@@ -25,12 +29,59 @@ logger = logging.getLogger("roleml.hub")
 KEY_LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")
 #: The file with the names of all devices of which a key was ever accepted.
 _MET = "met.txt"
+#: The device writes a `KeyChange` to the first file. The owner answers with its fingerprint in the second.
+_CHANGE = "change.json"
+_CONSENT = "consent.txt"
 
 
 def fingerprint(keys: Mapping[str, str]) -> str:
     """Return 160 bits of the SHA-256 of the sorted lines `NAME:KEY`, in groups that are easy to read out."""
     lines = "".join(f"{name}:{key}\n" for name, key in sorted(keys.items()))
     return hashlib.sha256(lines.encode()).digest()[:20].hex("-", 2)
+
+
+@dataclass(frozen=True)
+class KeyChange:
+    """A change of the sites' keys that waits for the owner's consent."""
+
+    #: words such as `new: west`
+    summary: str
+    #: the fingerprint of all keys after the change
+    fingerprint: str
+
+
+def pending_key_change(device_folder: Path) -> KeyChange | None:
+    """Return the change of keys to which the owner of a device has yet to consent, if there is one."""
+    file = device_folder / OWN_KEYS / _CHANGE
+    try:
+        change = from_mapping(KeyChange, checked_content(json.loads(file.read_bytes()), file))
+    except (FileNotFoundError, ValueError, TypeError):  # the device writes a damaged file again at its start
+        return None
+    if _read_consent(file.parent) == change.fingerprint:
+        return None
+    return change
+
+
+def consent_to_keys(device_folder: Path, confirmed_fingerprint: str) -> KeyChange:
+    """Let a device accept the pending change of keys. Raises CommandError if it has another fingerprint."""
+    change = pending_key_change(device_folder)
+    if change is None:
+        raise CommandError(f"no keys wait for your consent at the device in {device_folder}")
+    if confirmed_fingerprint.strip().lower() != change.fingerprint:
+        raise CommandError(
+            f"the keys that the hub has passed on have another fingerprint, {change.fingerprint}; "
+            "nothing was accepted. Compare it with the other sites again"
+        )
+    replace_text(device_folder / OWN_KEYS / _CONSENT, change.fingerprint)
+    return change
+
+
+def _read_consent(keys_folder: Path) -> str:
+    """Return the fingerprint to which the owner has consented, or an empty text."""
+    try:
+        return (keys_folder / _CONSENT).read_text(encoding="utf-8", errors="replace")
+    except FileNotFoundError:
+        return ""
 
 
 class Keyring:
@@ -75,14 +126,14 @@ class Keyring:
         self._met = {*met, *self._accepted}
         self._own = self._accepted[name]
 
-    def told(self, settings: DeviceSettings) -> dict[str, Any]:
-        """Return the fields of `CheckIn`."""
+    def check_in_fields(self, settings: DeviceSettings) -> dict[str, Any]:
+        """Return the fields of `CheckIn` about keys: the device's own, the last offer, and the unaccepted."""
         try:
             self.open(settings)
         except (CommandError, OSError) as error:  # 'sites' was added after the start
             self._log_if_new(logging.WARNING, str(error))
         if settings.sites:
-            return {"key": self._own, "keys_seen": self._seen}
+            return {"key": self._own, "keys_seen": self._seen, "unaccepted_keys": sorted(self._doubted)}
         return {}
 
     def update(self, settings: DeviceSettings, offered: Mapping[str, str] | None) -> bool:
@@ -100,20 +151,22 @@ class Keyring:
         if settings.sites and self._own and self._offered is not None:
             wanted = self._offered | {str(settings.name): self._own}
             first = {name: wanted[name] for name in wanted.keys() & set(settings.sites) - self._met}
-            has_consent = settings.accept_keys and settings.accept_keys == fingerprint(wanted)
             try:
-                self._store_accepted(wanted if has_consent else self._accepted | first)
+                if fingerprint(wanted) in (settings.accept_keys, _read_consent(self._folder)):
+                    self._store_accepted(wanted)
+                    (self._folder / _CONSENT).unlink(missing_ok=True)  # it cannot bring old keys back later
+                else:
+                    self._store_accepted(self._accepted | first)
+                self._report_to_owner(settings, wanted)
             except OSError as error:
                 self._log_if_new(logging.WARNING, f"the keys of the other sites cannot be stored: {error}")
-            else:
-                self._log_fingerprint(settings, wanted)
             self._doubted = {name for name, key in wanted.items() if self._accepted.get(name) != key}
         return before != self._doubted
 
     def refusal(self, devices: Iterable[str]) -> str:
         """Return the reason why the device takes no part in a run with these devices, or an empty text."""
         names = _join_sorted(self._doubted.intersection(devices))
-        return names and f"its owner has not accepted the new signing key of {names} ('accept_keys')"
+        return names and f"its owner has not accepted the new signing key of {names} (--accept-keys)"
 
     def _store_accepted(self, keys: dict[str, str]) -> None:
         from roleml.library.secure.identity import write_public
@@ -124,32 +177,36 @@ class Keyring:
             self._accepted = keys
             self._met = {*self._met, *keys}
 
-    def _log_fingerprint(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
-        """Log the fingerprint of the offered keys `wanted`, and which of them need the owner's consent."""
+    def _report_to_owner(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
+        """Log the fingerprint of the offered keys `wanted`. If they need consent, store a `KeyChange`."""
         accepted = self._accepted
         changes = {
             "changed": [name for name in wanted if accepted.get(name, wanted[name]) != wanted[name]],
             "new": wanted.keys() - accepted.keys(),
             "removed": accepted.keys() - wanted.keys(),
         }
-        found = "; ".join(f"{kind}: {_join_sorted(names)}" for kind, names in changes.items() if names)
-        if found:
-            self._log_if_new(
-                logging.WARNING,
-                f"the hub passes on other signing keys ({found}). This device refuses runs with a key that "
-                "you have not accepted. If the other sites confirm this fingerprint, add it to your file: "
-                f"accept_keys: {fingerprint(wanted)}",
+        summary = "; ".join(f"{kind}: {_join_sorted(names)}" for kind, names in changes.items() if names)
+        if summary:
+            change = KeyChange(summary, fingerprint(wanted))
+            text = (
+                f"the hub passes on other signing keys ({summary}). This device takes no part in runs with a "
+                "key that you have not accepted. If the other sites confirm this fingerprint: "
+                f"roleml runs {settings.own_folder} --accept-keys {change.fingerprint}"
             )
-        elif missing := set(settings.sites) - self._met:
-            self._log_if_new(
-                logging.INFO, f"the fingerprint of all keys waits for {_join_sorted(missing)} to join"
-            )
+            if text != self._last_logged:
+                replace_text(self._folder / _CHANGE, json.dumps(asdict(change)))
+            self._log_if_new(logging.WARNING, text)
+            return
+        (self._folder / _CHANGE).unlink(missing_ok=True)
+        missing = set(settings.sites) - self._met
+        if missing:
+            text = f"the fingerprint of all keys waits for {_join_sorted(missing)} to join"
         else:
-            self._log_if_new(
-                logging.INFO,
-                f"the keys of {_join_sorted(accepted)} have the fingerprint {fingerprint(accepted)}. Compare it "
-                "with the other sites, for example by phone. Until then, you trust the hub",
+            text = (
+                f"the keys of {_join_sorted(accepted)} have the fingerprint {fingerprint(accepted)}. "
+                "Compare it with the other sites, for example by phone. Until then, you trust the hub"
             )
+        self._log_if_new(logging.INFO, text)
 
     def _log_if_new(self, level: int, text: str) -> None:
         if text != self._last_logged:

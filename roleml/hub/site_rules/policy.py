@@ -12,23 +12,27 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.messages import HUB, Assignment
-from roleml.hub.common.signatures import is_signed_by
 from roleml.hub.common.site_use import Use
+from roleml.hub.common.status_text import ALSO
 from roleml.hub.common.submission import DATA, SCRIPT, SCRIPT_FILE, Study, Submission
 from roleml.hub.site_rules.enforcement import check_rules, require_listed, require_secure_sum
 from roleml.hub.site_rules.placement import groups_in, placement_problem
 from roleml.hub.site_rules.proposal import Proposal, class_of
 from roleml.hub.site_rules.readers_and_tests import with_required_sum
+from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.trust import code_digest, is_trusted, may_trust_by_digest, with_trusted_digest
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.folder import IN_RUN
 from roleml.runs.settings import settings as values_in
+from roleml.shared.collections.nested import value_at
 
 _CLASSES = (
     "roleml.library.*",
@@ -62,6 +66,18 @@ _PATH = re.compile(r"^\W*[/\\~]|(^\W*|[/\\])\.\.\W*([/\\]|$)|\$\{?(src|workdir)|
 #: the keys that lead to a text within its role; if the text is itself a key, the last one is `_KEY`
 _Place = tuple[str, ...]
 _KEY = ""
+#: the most characters of a run's purpose that an owner is shown
+MOST_PURPOSE = 1000
+#: the most missing data sets that one refusal lists
+_MOST_MISSING = 5
+
+
+class MissingDataError(ValueError):
+    """A run asks for a data set that the machine does not have."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"it has no data named {name!r}")
+        self.name = name
 
 
 class Allowed:
@@ -84,14 +100,27 @@ class Allowed:
             raise ValueError(f"the reader {name} is not allowed here")
 
 
-def is_trusted(settings: DeviceSettings, owner: str, submission: Submission) -> bool:
-    """Return True if the submitter `owner` has signed the run with a key that this machine trusts."""
-    key = settings.trusts.get(owner)
-    return key is not None and is_signed_by(submission.content, submission.signature, key)
+def judge_run(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Use | str:
+    """Return what a run would do at a site, or the reason why the site refuses it.
+
+    If the result has a `code_digest`, the run may only begin after the owner has trusted that digest.
+    """
+    reason = refusal_reason(settings, assignment, submission)
+    digest = ""
+    if reason and submission.signature and may_trust_by_digest(settings, assignment.owner):
+        digest = code_digest(submission)
+        settings = with_trusted_digest(settings, assignment.owner, digest)
+        reason = refusal_reason(settings, assignment, submission)
+    if reason:
+        return reason
+    purpose = " ".join(submission.study.purpose.split())
+    if len(purpose) > MOST_PURPOSE:
+        purpose = f"{purpose[:MOST_PURPOSE]}…"
+    return replace(use_of(settings, assignment, submission), code_digest=digest, purpose=purpose)
 
 
 def refusal_reason(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> str:
-    """Return the reason why this machine does not take part in a run, or an empty text."""
+    """Return all reasons why this machine does not take part in a run, or an empty text."""
     owner = assignment.owner
     study = _study_with_labels(settings, assignment, submission)
     if settings.works_for is not None and owner not in settings.works_for:
@@ -99,41 +128,84 @@ def refusal_reason(settings: DeviceSettings, assignment: Assignment, submission:
     reason = placement_problem(study, settings.name or HUB, assignment.hosts)
     if reason:
         return reason
-    configs = study.configs_for(settings.name or HUB, assignment.hosts).values()
+    configs = list(study.configs_for(settings.name or HUB, assignment.hosts).values())
     trusted = is_trusted(settings, owner, submission)
     if trusted and SCRIPT_FILE in study.files:
         settings = replace(settings, script=settings.script or SCRIPT_FILE)
     try:
-        for config in configs:
-            with_local_paths(config, settings, study, "")
+        settings, obstacles = _assume_missing_data(settings, study, configs)
     except ValueError as error:
         return str(error)
+    if not trusted:
+        obstacles.append(_untrusted_code_obstacle(settings, owner, submission, configs))
+    obstacles += _rule_obstacles(settings, assignment, submission, configs)
+    return ALSO.join(filter(None, obstacles))
+
+
+def _assume_missing_data(
+    settings: DeviceSettings, study: Study, configs: Sequence[Mapping[str, Any]]
+) -> tuple[DeviceSettings, list[str]]:
+    """Return settings with an invented path for each data set that the machine lacks, and an obstacle for it.
+
+    So the other checks can go on. Raises ValueError if the machine lacks a script, or very many data sets.
+    """
+    available = ", ".join(name for name in settings.data if name != ANY)
+    obstacles: list[str] = []
+    while True:
+        try:
+            for config in configs:
+                with_local_paths(config, settings, study, "")
+        except MissingDataError as error:
+            if len(obstacles) == _MOST_MISSING:
+                raise
+            obstacles.append(f"{error}; it has {available}" if available else str(error))
+            settings = replace(settings, data={**settings.data, error.name: f"{os.devnull}/{len(obstacles)}"})
+        else:
+            return settings, obstacles
+
+
+def _untrusted_code_obstacle(
+    settings: DeviceSettings, owner: str, submission: Submission, configs: Sequence[Mapping[str, Any]]
+) -> str:
+    """Return why a run needs a trusted signature that it does not have, or an empty text."""
     try:
-        if settings.signed_only and not trusted:
+        if settings.signed_only:
             raise ValueError("it only takes signed runs")
-        for config in () if trusted else configs:
-            _check_unsigned(config, Allowed(settings.allow), study)
+        for config in configs:
+            _check_unsigned(config, Allowed(settings.allow), submission.study)
     except ValueError as error:
         if not submission.signature:
             return f"{error}, and the run is not signed"
         if owner in settings.trusts:
             return f"{error}, and the signature does not match its key of {owner}"
         return f"{error}, and it has no key of {owner} under 'trusts'"
+    return ""
+
+
+def _rule_obstacles(
+    settings: DeviceSettings,
+    assignment: Assignment,
+    submission: Submission,
+    configs: Sequence[Mapping[str, Any]],
+) -> Iterator[str]:
+    """Yield the ways in which a run breaks the site's rules, or lacks the secure sum that keys require."""
+    study = submission.study
     needs_sum = settings.has_keys and study.short
     if not (settings.rules_in_force or needs_sum):
-        return ""
-    try:
-        run = proposal_of(settings, assignment, submission)
-        if settings.rules_in_force:
-            check_rules(settings, run, submission.digest)
-            for name, role in (each for config in configs for each in config["roles"].items()):
-                if class_of(role) in study.honours:  # the run's process checks the class itself
-                    require_listed(settings, name, study.honours[class_of(role)])
-        if needs_sum:
-            require_secure_sum(run)
-    except ValueError as error:
-        return str(error)
-    return ""
+        return
+    run = proposal_of(settings, assignment, submission)
+    checks = [partial(check_rules, settings, run, submission.digest)]
+    roles = {name: role for config in configs for name, role in config["roles"].items()}
+    for name, role in roles.items():
+        if class_of(role) in study.honours:  # the run's process checks the class itself
+            checks.append(partial(require_listed, settings, name, study.honours[class_of(role)]))
+    if needs_sum and not (settings.requires and settings.requires.secure_sum):
+        checks.append(partial(require_secure_sum, run))
+    for check in checks:
+        try:
+            check()
+        except ValueError as error:
+            yield str(error)
 
 
 def use_of(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Use:
@@ -157,6 +229,7 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
         study.fleet.max_seconds,
         is_trusted(settings, assignment.owner, submission),
         next((len(each) for each in groups_in(study, list(hosts)).values() if settings.name in each), None),
+        stated_options=value_at(study.short, "federated") or {},
     )
 
 
@@ -215,7 +288,7 @@ def with_local_paths(
             settings.data_for(name) if name == Path(study.fleet.data or "").name else settings.data.get(name)
         )
         if path is None:
-            raise ValueError(f"it has no data named {name!r}")
+            raise MissingDataError(name)
         return path + value.removeprefix(data)
 
     return {**config, "roles": {name: local(role, ()) for name, role in config["roles"].items()}}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
@@ -60,6 +60,8 @@ class Proposal:
     signed: bool
     #: the number of devices in this site's group, if the run is a hierarchy that has its devices
     group: int | None = None
+    #: the submitter's section `federated`. Nothing verifies it, so it may only shape the advice in a refusal
+    stated_options: Mapping[str, Any] = field(default_factory=dict)
 
     @property
     def with_data(self) -> list[Any]:
@@ -95,7 +97,15 @@ class Proposal:
             protection=protection,
             epsilon=epsilon,
             signed=self.signed,
+            model=", ".join(dict.fromkeys(filter(None, map(_model_name, self.own)))),
+            rounds=self._configured_rounds(),
         )
+
+    def _configured_rounds(self) -> int | None:
+        """Return the largest option `rounds` of the run's roles, or None if they have none."""
+        roles = [*self.own, *self.at_hub]
+        values = [options_of(role, *keys).get("rounds") for role in roles for keys in ((), ("trees",))]
+        return max((each for each in values if isinstance(each, int)), default=None)
 
     def _used_columns(self) -> list[str] | None:
         """Return the columns that the run names, or None if it may also read others."""
@@ -103,6 +113,26 @@ class Proposal:
         if not per_reader or not all(is_complete for _, is_complete in per_reader):
             return None
         return list(dict.fromkeys(name for names, _ in per_reader for name in names))
+
+
+def _model_name(role: Any) -> str:
+    """Return the name of the model in the configuration of a role, or an empty text if it has none."""
+    if is_class(role, "tree-client"):
+        return "trees"
+    element = value_at(role, "impl", "model")
+    constructor = value_at(element, "constructor")
+    names = [
+        value_at(constructor, "options", "model"),  # a model that begins with stored weights
+        value_at(constructor, "type"),
+        constructor,
+        value_at(element, "class"),
+    ]
+    outer = next((each for each in names if isinstance(each, str)), "")
+    for key in ("module", "estimator", "name"):  # the library's wrappers of other models
+        inner = value_at(element, "constructor_args", key)
+        if isinstance(inner, str):
+            return f"{inner} ({outer})"
+    return outer
 
 
 def class_of(role: Any) -> str:

@@ -44,6 +44,9 @@ class Columns:
     never: Annotated[list[str], Field(_NAMES, "the columns that no run may use")] = field(
         default_factory=list
     )
+    group_only: Annotated[
+        list[str], Field(_NAMES, "the columns that runs may name in the option 'group', and nowhere else")
+    ] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -121,6 +124,9 @@ class Rules:
         Budget | None, Field(_BUDGET, "the privacy budget of each data set, over all runs and users")
     ] = None
     approve: Annotated[bool, "each new run waits until the owner has approved it"] = False
+    ask_to_trust: Annotated[
+        bool, "signed code of a user who is not under 'trusts' waits for the owner to trust that submission"
+    ] = False
     max_seconds: Annotated[float | None, Field(_POSITIVE, "end a run this long after it began here")] = None
 
 

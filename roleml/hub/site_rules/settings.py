@@ -7,7 +7,7 @@ import os
 import re
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -153,6 +153,10 @@ class DeviceSettings(Rules, Settings):
     accept_keys: Annotated[
         str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
     ] = field(default=None, kw_only=True)
+
+    def without_login(self) -> DeviceSettings:
+        """Return the settings without the keys that may have passwords, for the file of a run's job."""
+        return replace(self, broker=None, password=None, proxy=None)
 
     @property
     def own_folder(self) -> Path:

@@ -9,6 +9,7 @@ import getpass
 import hashlib
 import logging
 import os
+import shutil
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
@@ -21,6 +22,7 @@ from roleml.hub.common.record import Line, Record
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.budget import Ledger
+from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
@@ -61,6 +63,14 @@ class SiteRun:
     #: None unless the device has charged its budget
     epsilon: float | None = None
     part: str = ""
+    #: the digest of the code that the owner has trusted for this run alone, and her login name
+    trusted_digest: str = ""
+    trusted_by: str = ""
+
+    @property
+    def needs_trust(self) -> bool:
+        """True if the run's code may not run until the owner trusts its digest."""
+        return self.use is not None and self.use.code_digest not in ("", self.trusted_digest)
 
     @property
     def is_open(self) -> bool:
@@ -74,16 +84,23 @@ class SiteRun:
         is_late = line.event == "approved" and run.state != "waiting"
         if line.event == "sent" or run.state in _DENIALS or is_late:
             return run
+        if line.event == "trusted":
+            return replace(run, trusted_digest=line.code_digest, trusted_by=line.by)
+        if line.event == "sites":
+            return replace(run, use=line.use)
         if (line.event, run.state) == ("ended", "failed"):
             return replace(run, ended=line.time)
-        state = _STATES.get(line.event, line.event)
+        if (line.event, run.state) == ("failed", "ended"):  # its process ends after the run
+            return replace(run, state="failed", reason=line.reason)
+        if line.event == "approved":
+            run = replace(run, approved_by=line.by)
+        if line.event == "began" and not run.began:
+            run = replace(run, began=line.time)
         return replace(
             run,
-            state=state,
+            state=_STATES.get(line.event, line.event),
             reason=line.reason,
             use=line.use or run.use,
-            approved_by=line.by if state == "approved" else run.approved_by,
-            began=run.began or (line.time if state == "running" else ""),
             ended="" if line.event in _OPEN else line.time,
             part=line.part or run.part,
         )
@@ -113,8 +130,12 @@ class SiteRecord(Record):
         return super().faults()
 
     def files_of(self, run: SiteRun) -> Path:
-        """Return the folder with a copy of the run's configuration, and of its code if that may run."""
+        """Return the folder with a copy of the run's configuration, and of its signed code."""
         return self.folder / "submitted" / run.id
+
+    def error_log_of(self, run: SiteRun) -> Path:
+        """Return the path of the file with a run's complete tracebacks. It only exists after an error."""
+        return self.folder / "runs" / str(run.number) / ERROR_LOG
 
     # for the owner
 
@@ -131,10 +152,36 @@ class SiteRecord(Record):
         """Let a waiting run begin. Raises CommandError for any other run, unless it is approved already."""
         run = self.find(id)
         if run.state == "waiting":
+            self.require_trust(run)
             self._add_event("approved", run, by=_login_name())
         elif not (run.is_open and run.approved_by):
             raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
         return self.find(id)
+
+    def require_trust(self, run: SiteRun) -> None:
+        """Raise CommandError if a run has code that the owner has yet to trust."""
+        if run.use is not None and run.needs_trust:
+            raise CommandError(
+                f"run {run.id} has code that you have not trusted, and that would get all rights of this "
+                f"device. Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
+                f"{run.use.code_digest}"
+            )
+
+    def trust(self, digest: str, id: str | None = None) -> SiteRun:
+        """Let the code with this digest run in a waiting run, by default the first. It still needs approval.
+
+        Raises CommandError if no waiting run has asked for that.
+        """
+        waiting = [run for run in self.runs() if run.state == "waiting" and id in (None, run.id)]
+        for run in sorted(waiting, key=lambda each: not each.needs_trust):
+            if digest and run.use is not None and run.use.code_digest == digest:
+                if run.needs_trust:
+                    self._add_event("trusted", run, by=_login_name(), code_digest=digest)
+                return self.find(run.id)
+        raise CommandError(
+            f"no waiting run has code with the digest {digest}; copy the whole digest from 'roleml runs "
+            f"{self.folder}'. A run only waits for your trust if the device's file has 'ask_to_trust: true'"
+        )
 
     def stop(self, number: int, reason: str = "") -> SiteRun:
         """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
@@ -170,7 +217,8 @@ class SiteRecord(Record):
                 self._add_event("refused", known, reason=judged)
             return judged
         assert submission is not None
-        is_known = known.use is not None and known.use.covers(judged)
+        is_trusted = judged.code_digest in ("", known.trusted_digest)
+        is_known = is_trusted and known.use is not None and known.use.covers(judged)
         if (
             is_known
             and known.is_open
@@ -178,17 +226,28 @@ class SiteRecord(Record):
             and known.part == _start_id(run)
         ):
             return ""
-        if asks and not (is_known and known.state == "approved"):
-            if known.state != "waiting":
-                run_id = self._add_event_with_files("asked", known, submission, judged)
-                text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
-                logger.warning(text, run_id, run.owner, self.folder)
+        if (asks or judged.code_digest) and not (is_known and known.state == "approved"):
+            self._ask_owner(known, submission, judged)
             return None
         if run.hosts:
             self._add_event_with_files("began", known, submission, judged, _start_id(run))
         elif known.state not in ("approved", "accepted"):
             self._add_event_with_files("accepted", known, submission, judged)
         return ""
+
+    def _ask_owner(self, run: SiteRun, submission: Submission, use: Use) -> None:
+        """Record that a run waits for the owner. If it waits already, only update the list of other sites."""
+        if run.state != "waiting" or run.use is None or run.use.code_digest != use.code_digest:
+            run_id = self._add_event_with_files("asked", run, submission, use)
+            text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
+            logger.warning(text, run_id, run.owner, self.folder)
+        elif use.other_sites not in (None, run.use.other_sites):
+            self._add_event("sites", run, use=replace(run.use, other_sites=use.other_sites))
+
+    def trusted_digest(self, run: Assignment) -> str:
+        """Return the digest that the owner has trusted for a run that has begun, or an empty text."""
+        known = self._find_started(run)
+        return known.trusted_digest if known else ""
 
     def end_others(self, numbers: Collection[int], digests: Collection[str]) -> None:
         """Record the end of all open runs, except for those with one of these numbers or digests."""
@@ -228,6 +287,7 @@ class SiteRecord(Record):
         folder = self.files_of(run)
         study = submission.study
         folder.mkdir(parents=True, exist_ok=True)
+        shutil.rmtree(folder / "code", ignore_errors=True)
         with suppress(YAMLError):  # such as an array in the configuration
             save_yaml(folder / "config.yaml", study.config)
         for name, content in study.files.items() if use.signed else ():

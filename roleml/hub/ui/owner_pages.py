@@ -1,150 +1,173 @@
-"""A record as its owner sees it: tables for the console, and the pages of a device."""
+"""The HTML of a device's pages, on which its owner reads the record and makes her decisions."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from html import escape
+from importlib.util import decode_source
+from pathlib import Path
 
-from roleml.hub.common.record import Line
-from roleml.hub.common.status_text import align_columns
-from roleml.hub.site_rules.proposal import is_class
+from roleml.hub.site_rules.keyring import KeyChange, pending_key_change
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
-from roleml.hub.ui.hub_pages import counts, mark, note
+from roleml.hub.ui.layout import (
+    ALL_RUNS,
+    RunFilter,
+    code_block,
+    ended_runs_section,
+    folded_row,
+    join_facts,
+    labelled_list,
+    note,
+    page_header,
+    state_badge,
+)
+from roleml.hub.ui.record_tables import run_details, run_figures
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
 #: the most ended runs on a page
-MOST_CARDS = 200
-#: the work of the library's roles, for an owner who does not know their names
-_WORK = {
-    "epoch": "trains a model, and sends its weights and scores",
-    "record-trainer": "trains a model with noise for each record, and sends its weights",
-    "script": "trains with a script, and sends its weights and scores",
-    "statistics-client": "sends counts, sums and category names of the table's columns",
-    "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
-}
+MOST_ROWS = 200
+_BACK = '<a class="back" href="../../">Back</a>'
 
 
-def details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
-    """Return labelled lines that say what a run does at the site, and its outcome."""
-    lines = [("approved by", run.approved_by), ("reason", run.reason)]
-    if run.use is not None:
-        work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
-        lines[:0] = [("does", "; ".join(work)), *run.use.lines(), ("files", str(record.files_of(run)))]
-    return [(label, text) for label, text in lines if text]
-
-
-def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:
-    """Return a row for each run, with its details below it."""
-    if not runs:
-        return [f"no run has been offered to the device in {record.folder} yet"]
-    rows = [[run.id, run.owner, run.name, run.state, *_facts(run)] for run in runs]
-    head, *rest = align_columns(["ID WHO NAME STATE SINCE UNTIL SENT EPSILON".split(), *rows])
-    lines = [head]
-    for run, row in zip(runs, rest, strict=True):
-        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details(record, run))]
-    return lines
-
-
-def line_table(lines: Sequence[Line]) -> list[str]:
-    """Return a row for each event."""
-    if not lines:
-        return ["the record is empty"]
-    rows = [
-        [_time(each.time, 19), str(each.number), each.owner, each.name, each.event, each.by, _remark(each)]
-        for each in lines
-    ]
-    return align_columns([[*"TIME ID WHO NAME EVENT BY".split(), ""], *rows])
-
-
-def site_page(record: SiteRecord) -> str:
-    """Return the runs that wait for the owner, the other open ones, and the last that have ended."""
+def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
+    """Return the HTML of all that waits for the owner, the open runs, and the ended runs that match."""
     runs = record.runs()
-    name = escape(record.folder.absolute().name)
-    states = Counter(each.state for each in runs)
-    ended = [each for each in runs[::-1] if not each.is_open]
-    numbers = {
-        "waiting for you": states["waiting"],
-        "running": states["running"],
+    waiting = [run for run in runs if run.state == "waiting"]
+    others = [run for run in runs if run.is_open and run.state != "waiting"]
+    ended = [run for run in reversed(runs) if not run.is_open]
+    figures = {
+        "waiting for you": len(waiting),
+        "running": sum(run.state == "running" for run in runs),
         "ended": len(ended),
-        "sent in all": size(sum(each.nbytes for each in runs)),
+        "sent in all": size(sum(run.nbytes for run in runs)),
     }
-    groups = {
-        "Waiting for your approval": [each for each in runs if each.state == "waiting"],
-        "Open runs": [each for each in runs if each.is_open and each.state != "waiting"],
-        "Ended runs": ended[:MOST_CARDS],
-    }
-    return "".join(
-        [
-            f'<div class="title"><h1>RoleML</h1><span class="state">{name}</span></div>',
-            counts(numbers),
-            *(note(each, "bad") for each in record.faults()),
-            *(
-                f'<h2>{title}</h2><div class="cards">{"".join(_card(record, run) for run in group)}</div>'
-                for title, group in groups.items()
-                if group
-            ),
-            note("" if runs else "No run has been offered to this device yet."),
-            note("roleml runs lists the earlier runs." if ended[MOST_CARDS:] else ""),
-        ]
-    )
+    page = page_header(record.folder.absolute().name, figures)
+    page += "".join(note(fault, "bad") for fault in record.faults())
+    change = pending_key_change(record.folder)
+    if change is not None:
+        page += _key_change_card(change)
+    for title, group in (("Waiting for your approval", waiting), ("Open runs", others)):
+        if group:
+            cards = "".join(_run_card(record, run) for run in group)
+            page += f'<h2>{title}</h2><div class="cards wide">{cards}</div>'
+    matching = [run for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
+    rows = [_ended_row(record, run) for run in matching[:MOST_ROWS]]
+    page += ended_runs_section(run_filter, [run.state for run in ended], rows)
+    if len(matching) > MOST_ROWS:
+        page += note("Use the filter to find earlier runs.")
+    if not runs:
+        page += note("No run has been offered to this device yet.")
+    return page
 
 
-def site_question(record: SiteRecord, run: SiteRun, action: str) -> str:
-    """Return the page on which the owner confirms `approve` or `stop`."""
-    verb = "Approve" if action == "approve" else "Decline" if run.state == "waiting" else "Stop"
-    effect = "may then use this site once" if action == "approve" else "goes on without this site, if it can"
+def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
+    """Return the HTML of the page on which the owner confirms the action `approve`, `try` or `stop`."""
+    verb, effect = {
+        "approve": ("Approve", "may then use this site once"),
+        "try": ("Try", "runs on one batch of your data. RoleML sends nothing of that, not even the outcome"),
+        "stop": (_stop_verb(run), "goes on without this site, if it can"),
+    }[action]
     return (
         f"<h1>{verb} run {run.id}?</h1><p>{escape(run.name)} of {escape(run.owner)} {effect}.</p>"
-        f'{_list(record, run)}<form class="row" method="post"><a href="../../">Back</a>'
+        f'{labelled_list(run_details(record, run))}<form class="row" method="post">{_BACK}'
         f'<button class="button {action}">{verb} the run</button></form>'
     )
 
 
-def _card(record: SiteRecord, run: SiteRun) -> str:
-    actions = {"approve": "Approve", "stop": "Decline"} if run.state == "waiting" else {"stop": "Stop"}
-    buttons = "".join(
-        f'<a class="button {action}" href="runs/{run.id}/{action}">{label}</a>'
-        for action, label in actions.items()
-        if run.is_open
-    )
-    since, until, sent, epsilon = _facts(run)
-    facts = [
-        run.owner,
-        since,
-        until and f"until {until}",
-        sent and f"{sent} sent",
-        epsilon and f"epsilon {epsilon} spent",
-    ]
+def code_page(record: SiteRecord, run: SiteRun) -> str:
+    """Return the HTML of a run's code and configuration, and a button if they need the owner's trust."""
+    page = f"{_BACK}<h1>The code of run {run.id}</h1>"
+    if run.use is not None and run.use.signed:
+        page += (
+            '<p class="bad">Trusted code gets all rights of this device. It can read, change and send any '
+            "file that the device can, and it can ignore your rules.</p>"
+        )
+    page += labelled_list(run_details(record, run))
+    folder = record.files_of(run)
+    for file in sorted(filter(Path.is_file, folder.rglob("*"))):
+        name = printable(file.relative_to(folder).as_posix())
+        page += f"<h3>{escape(name)}</h3>{code_block(_numbered_source(file))}"
+    if run.use is not None and run.needs_trust and run.state == "waiting":
+        page += (
+            note("Your trust covers only this submission. The run then still waits for your approval.")
+            + f'<form class="row" method="post" action="trust?digest={escape(run.use.code_digest)}">{_BACK}'
+            '<button class="button stop">Trust this code with all rights</button></form>'
+        )
+    return page
+
+
+def trial_page(run: SiteRun, has_worked: bool, output: str) -> str:
+    """Return the HTML of the outcome of the owner's trial."""
+    outcome = "has worked" if has_worked else "has failed"
     return (
-        f'<div class="card"><div class="row"><b>{run.id} {escape(run.name)}</b>{mark(run.state)}'
-        f"{buttons}</div>"
-        + note(" \N{MIDDLE DOT} ".join(filter(None, facts)))
-        + f"{_list(record, run)}</div>"
+        f"{_BACK}<h1>The trial of run {run.id} {outcome}</h1>"
+        f"<p>RoleML has sent nothing. This output may have values of your data.</p>{code_block(output)}"
     )
 
 
-def _list(record: SiteRecord, run: SiteRun) -> str:
-    rows = (f"<dt>{escape(label)}</dt><dd>{escape(text)}</dd>" for label, text in details(record, run))
-    return f'<dl class="use">{"".join(rows)}</dl>'
+def _numbered_source(file: Path) -> str:
+    """Return a file's text with line numbers, decoded as Python would: an encoding could hide code."""
+    try:
+        text = decode_source(file.read_bytes())
+    except (SyntaxError, ValueError, LookupError):
+        return f"This file of {size(file.stat().st_size)} is not text. It may be code that you cannot read."
+    return "\n".join(f"{number:4}  {line}" for number, line in enumerate(text.rstrip("\n").split("\n"), 1))
 
 
-def _facts(run: SiteRun) -> list[str]:
-    """Return the start, the end, the bytes and the spent epsilon. Each may be empty."""
-    return [
-        _time(run.began or run.asked),
-        _time(run.began and run.ended),
-        size(run.nbytes) if run.began else "",
-        "" if run.epsilon is None else f"{run.epsilon:.3g}",
-    ]
+def _key_change_card(change: KeyChange) -> str:
+    """Return the HTML that asks for the owner's consent to new keys."""
+    return (
+        '<h2>Keys that wait for your consent</h2><div class="card">'
+        + labelled_list([("sites", change.summary), ("fingerprint", change.fingerprint)])
+        + f'<form class="row" method="post" action="keys?fingerprint={escape(change.fingerprint)}">'
+        + note("The hub could forge keys. First compare the fingerprint with the other sites, as by phone.")
+        + '<button class="button approve">Accept the keys</button></form></div>'
+    )
 
 
-def _remark(line: Line) -> str:
-    sent = "" if line.nbytes is None else f"{size(line.nbytes)} in all"
-    spent = "" if line.epsilon is None else f"epsilon {line.epsilon:.3g}"
-    return ", ".join(filter(None, [line.reason, sent, spent]))
+def _run_card(record: SiteRecord, run: SiteRun) -> str:
+    return (
+        f'<div class="card"><div class="row"><b>{run.id} {escape(run.name)}</b>{state_badge(run.state)}</div>'
+        f"{note(_summary_line(run))}{labelled_list(run_details(record, run))}{_action_buttons(run)}</div>"
+    )
 
 
-def _time(text: str, length: int = 16) -> str:
-    return text[:length].replace("T", " ")
+def _ended_row(record: SiteRecord, run: SiteRun) -> str:
+    content = labelled_list(run_details(record, run)) + _action_buttons(run)
+    return folded_row(f"{run.id} {run.name}", run.state, _summary_line(run), content)
+
+
+def _action_buttons(run: SiteRun) -> str:
+    """Return the HTML of the buttons for all that the owner can do with a run in its state."""
+    labels = {}
+    if run.use is not None and run.use.signed:
+        labels["code"] = "Read the code"
+    if run.state == "waiting" and run.needs_trust:
+        labels["code"] = "Read the code, to trust it"
+    elif run.state == "waiting":
+        labels |= {"try": "Try one batch", "approve": "Approve"}
+    if run.is_open:
+        labels["stop"] = _stop_verb(run)
+    links = (
+        f'<a class="button {page}" href="runs/{run.id}/{page}">{text}</a>' for page, text in labels.items()
+    )
+    return f'<div class="row actions">{"".join(links)}</div>'
+
+
+def _stop_verb(run: SiteRun) -> str:
+    return "Decline" if run.state == "waiting" else "Stop"
+
+
+def _summary_line(run: SiteRun) -> str:
+    """Return a run's sent bytes, spent epsilon, submitter and times in one line."""
+    since, until, sent, epsilon = run_figures(run)
+    if until not in ("", since):
+        since += f" to {until.removeprefix(since.partition(' ')[0]).strip()}"
+    return join_facts(sent and f"{sent} sent", epsilon and f"epsilon {epsilon} spent", run.owner, since)
+
+
+def _searchable_texts(run: SiteRun) -> list[str]:
+    texts = [run.id, run.name, run.reason, _summary_line(run)]
+    if run.use is not None:
+        texts += [text for _, text in run.use.lines()]
+    return texts

@@ -16,13 +16,17 @@ from html import escape
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import parse_qsl
 
+from roleml.hub.at_site.trial import try_run
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import REPORTED, RunCopy, fetch
 from roleml.hub.common.messages import OPEN
+from roleml.hub.site_rules.keyring import consent_to_keys
 from roleml.hub.site_rules.site_record import SiteRecord
-from roleml.hub.ui import hub_pages as pages
-from roleml.hub.ui.owner_pages import site_page, site_question
+from roleml.hub.ui.hub_pages import overview_page, run_banner, stop_confirmation
+from roleml.hub.ui.layout import LIVE, RunFilter, document
+from roleml.hub.ui.owner_pages import code_page, confirmation_page, site_page, trial_page
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.lock import locked
 from roleml.runs.report.data import Reader
@@ -31,7 +35,7 @@ from roleml.shared.usage import CommandError
 
 _PATH = re.compile(
     rf"/(?P<secret>[\w-]+)/(runs/(?P<id>\d{{1,9}}(\.\d+)?)/)?"
-    rf"(?P<page>|{pages.LIVE}|stop|approve|run\.zip)"
+    rf"(?P<page>|{LIVE}|stop|approve|try|code|trust|keys|run\.zip)(\?(?P<query>.*))?"
 )
 _HEADERS = {
     "Content-Type": "text/html; charset=utf-8",
@@ -57,8 +61,12 @@ class _Server(ThreadingHTTPServer, ABC):
             super().handle_error(request, client_address)
 
     @abstractmethod
-    def overview(self) -> str:
+    def overview(self, run_filter: RunFilter) -> str:
         """Return the body of the first page."""
+
+    def accept_keys(self, fingerprint: str) -> None:
+        """Give the owner's consent to new keys. Only the pages of a device can."""
+        raise CommandError("not found")
 
     @abstractmethod
     def answer(self, request: _Handler, id: str, page: str) -> None:
@@ -72,21 +80,33 @@ class OwnerPageServer(_Server):
         self._record = record
         super().__init__(host, port)
 
-    def overview(self) -> str:
-        return site_page(self._record)
+    def overview(self, run_filter: RunFilter) -> str:
+        return site_page(self._record, run_filter)
+
+    def accept_keys(self, fingerprint: str) -> None:
+        consent_to_keys(self._record.folder, fingerprint)
 
     def answer(self, request: _Handler, id: str, page: str) -> None:
         run = self._record.find(id)
-        if page not in ("approve", "stop"):
+        if page not in ("approve", "stop", "try", "code", "trust"):
             raise CommandError("not found")
-        if request.command != "POST":
-            request.page(pages.document("RoleML", site_question(self._record, run, page), live=False))
+        is_confirmed = request.command == "POST"
+        if is_confirmed and page in ("approve", "stop", "trust"):
+            if page == "approve":
+                self._record.approve(id)
+            elif page == "trust":
+                self._record.trust(request.query.get("digest", ""), id)
+            elif run.is_open:
+                self._record.stop(run.number)
+            request.redirect("../../")
             return
-        if page == "approve":
-            self._record.approve(id)
-        elif run.is_open:
-            self._record.stop(run.number)
-        request.send(303, io.BytesIO(), {"Location": "../../"})
+        if page in ("code", "trust"):
+            body = code_page(self._record, run)
+        elif is_confirmed:
+            body = trial_page(run, *try_run(self._record, id))
+        else:
+            body = confirmation_page(self._record, run, page)
+        request.send_page(document("RoleML", body, live=False))
 
 
 class HubPageServer(_Server):
@@ -103,19 +123,19 @@ class HubPageServer(_Server):
         super().server_close()
         self._folder.cleanup()
 
-    def overview(self) -> str:
-        return pages.fleet(self.client.overview())
+    def overview(self, run_filter: RunFilter) -> str:
+        return overview_page(self.client.overview(), run_filter)
 
     def answer(self, request: _Handler, id: str, page: str) -> None:
-        if page == "approve" or not id.isdecimal():
+        if page not in ("", LIVE, "stop", "run.zip") or not id.isdecimal():
             raise CommandError("not found")
         client = self.client
         number = int(id)
         if page == "stop" and request.command == "POST":
             client.stop_run(number)
-            request.send(303, io.BytesIO(), {"Location": "./"})
+            request.redirect("./")
         elif page == "stop":
-            request.page(pages.document("Stop", pages.question(client.view(number)), live=False))
+            request.send_page(document("Stop", stop_confirmation(client.view(number)), live=False))
         elif page == "run.zip":
             with tempfile.TemporaryDirectory() as parent:
                 _, folder = fetch(client, number, Path(parent, f"run-{number}"))
@@ -124,7 +144,7 @@ class HubPageServer(_Server):
                     name = f"attachment; filename={archive.name}"
                     request.send(200, file, {"Content-Type": "application/zip", "Content-Disposition": name})
         else:
-            request.page(self.run_page(number))
+            request.send_page(self.run_page(number))
 
     def run_page(self, number: int) -> str:
         """Return the report of a run, below its state and its buttons."""
@@ -137,38 +157,51 @@ class HubPageServer(_Server):
                 self._copies[number] = RunCopy(self.client, number, folder, REPORTED), Reader(folder)
             copy, reader = self._copies[number]
             if not copy.update(view):
-                return pages.document(folder.name, pages.banner(view), live=live)
-            return html(reader.read(), live=pages.LIVE if live else None, top=pages.banner(view))
+                return document(folder.name, run_banner(view), live=live)
+            return html(reader.read(), live=LIVE if live else None, top=run_banner(view))
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """One request of a browser."""
+
     server: _Server
+    query: dict[str, str]
     timeout = 60  # a silent connection would keep its thread
 
     def do_GET(self) -> None:  # the name in the standard library
         found = _PATH.fullmatch(self.path)
         if found is None or not secrets.compare_digest(found["secret"].encode(), self.server.secret.encode()):
-            self._tell(404, "not found")
+            self._send_notice(404, "not found")
             return
+        self.query = dict(parse_qsl(found["query"] or ""))
         try:
-            if found["id"] is None:
-                self.page(pages.document("RoleML", self.server.overview(), live=True))
-            else:
+            if found["id"] is not None:
                 self.server.answer(self, found["id"], found["page"])
+            elif found["page"] == "keys" and self.command == "POST":
+                self.server.accept_keys(self.query.get("fingerprint", ""))
+                self.redirect("./")
+            else:
+                run_filter = RunFilter(self.query.get("search", ""), self.query.get("state", ""))
+                body = self.server.overview(run_filter)
+                self.send_page(document("RoleML", body, live=True, query=run_filter.query))
         except MsgConnectionError:
-            self._tell(200, "The hub is offline.", live=found["page"] in ("", pages.LIVE))
+            self._send_notice(200, "The hub is offline.", live=found["page"] in ("", LIVE))
         except CommandError as error:
-            self._tell(404, str(error))
+            self._send_notice(404, str(error))
         except (PermissionError, ValueError) as error:
-            self._tell(500, str(error))
+            self._send_notice(500, str(error))
 
     def do_POST(self) -> None:
         self.do_GET()
 
-    def _tell(self, status: int, text: str, *, live: bool = False) -> None:
-        self.page(pages.document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+    def redirect(self, address: str) -> None:
+        """Send the browser to a relative address, after a form."""
+        self.send(303, io.BytesIO(), {"Location": address})
 
-    def page(self, text: str, status: int = 200) -> None:
+    def _send_notice(self, status: int, text: str, *, live: bool = False) -> None:
+        self.send_page(document("RoleML", f'<p class="state">{escape(text)}</p>', live=live), status)
+
+    def send_page(self, text: str, status: int = 200) -> None:
         self.send(status, io.BytesIO(text.encode("utf-8", "backslashreplace")), {})
 
     def send(self, status: int, body: IO[bytes], headers: dict[str, str]) -> None:

@@ -35,7 +35,7 @@ class Sites:
     def check_in(self, name: str, **more: Any) -> str:
         """Return the last line that the device has logged, if any."""
         ring, settings = self.rings.setdefault(name, Keyring()), self.settings(name, **more)
-        told = CheckIn(**ring.told(settings))
+        told = CheckIn(**ring.check_in_fields(settings))
         self.directory.record(name, told.key)
         self.caplog.clear()
         ring.update(settings, self.directory.news_for(told, self.hub))
@@ -84,7 +84,7 @@ def test_a_changed_key_needs_consent_even_after_a_restart(sites: Sites) -> None:
     del sites.rings["north"]
     line = sites.check_in("north", accept_keys=sites.printed[0])
     assert "(changed: south)" in line
-    assert line.endswith(f"accept_keys: {new}")
+    assert line.endswith(f"--accept-keys {new}")
     assert "the new signing key of south" in sites.rings["north"].refusal(SITES)
     assert (sites.accepted("north"), sites.rings["north"].refusal(["north"])) == (before, "")
     sites.check_in("north", accept_keys=new)

@@ -273,7 +273,7 @@ def test_the_name_is_the_user_of_the_url(user: str, given: str | None, name: str
 def test_a_refusal_says_why_a_signature_has_not_helped(
     signature: bytes, settings: Any, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("roleml.hub.site_rules.policy.is_signed_by", lambda *_: False)
+    monkeypatch.setattr("roleml.hub.site_rules.trust.is_signed_by", lambda *_: False)
     submission = replace(Submission.of(with_element(constructor="data")), signature=signature)
     assert judged(submission, signed_only=True, **settings) == f"it only takes signed runs, {end}"
     assert judged(submission, works_for=["bob"]) == "it does not work for alice"

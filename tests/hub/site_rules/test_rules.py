@@ -371,10 +371,10 @@ def test_the_time_of_a_run_counts_from_its_first_process(
     (tmp_path / "began").touch()
     began = (tmp_path / "began").stat().st_mtime
     monkeypatch.setattr(process, "time", Mock(time=Mock(side_effect=[began + 40, began + 61])))
-    process._Process._end_after(part, 60)
+    process.RunProcess._end_after(part, 60)
     assert timer.call_args[0][0] == pytest.approx(20)
     with pytest.raises(SystemExit):
-        process._Process._end_after(part, 60)
+        process.RunProcess._end_after(part, 60)
     assert "its rule 'max_seconds' has ended the run" in part._reporter.leave.call_args[1]["error"]
 
 

@@ -8,7 +8,7 @@ from html import unescape
 import pytest
 
 from roleml.hub.common.messages import DeviceView, Overview, RunView
-from roleml.hub.ui.hub_pages import banner, fleet
+from roleml.hub.ui.hub_pages import overview_page, run_banner
 
 HOSTS = {"a": "a", "client2": "b"}
 
@@ -17,7 +17,7 @@ def test_open_runs_come_first_and_then_the_newest_ended_ones() -> None:
     states = ["finished", "running", "failed", "queued"]
     runs = [RunView(number, "alice", "study", state, hosts=HOSTS) for number, state in enumerate(states, 1)]
     devices = [DeviceView("a", "busy"), DeviceView("b", "offline"), DeviceView("c", "idle")]
-    page = fleet(Overview("alice", runs, devices))
+    page = overview_page(Overview("alice", runs, devices))
     assert re.findall(r'class="button[^"]*" href="runs/([^"]+)"', page) == [
         "2/stop",
         "4/stop",
@@ -29,20 +29,20 @@ def test_open_runs_come_first_and_then_the_newest_ended_ones() -> None:
 
 
 def test_an_empty_hub_says_how_to_begin() -> None:
-    page = fleet(Overview("alice"))
+    page = overview_page(Overview("alice"))
     assert re.findall(r"None[^<]*", page) == ["None: roleml submit FILE", "None yet: roleml join"]
     assert "Ended runs" not in page
 
 
 @pytest.mark.parametrize(("position", "widths"), [("round 3/12", ["25"]), ("round 3", []), ("", [])])
 def test_a_run_with_a_known_end_has_a_bar(position: str, widths: list[str]) -> None:
-    page = banner(RunView(1, "alice", "study", "running", position=position, hosts=HOSTS))
+    page = run_banner(RunView(1, "alice", "study", "running", position=position, hosts=HOSTS))
     assert re.findall(r'<i style="width:(\d+)%', page) == widths
     assert ">client2 on b</p>" in page
 
 
 def test_a_refusal_is_marked_and_escaped() -> None:
-    page = banner(RunView(1, "alice", "study", "refused", refusals={"a": "<no>"}))
+    page = run_banner(RunView(1, "alice", "study", "refused", refusals={"a": "<no>"}))
     assert '<p class="faint bad">a: &lt;no&gt;</p>' in page
     assert "Download" not in page
 
@@ -62,7 +62,7 @@ def test_a_refusal_is_marked_and_escaped() -> None:
 )
 def test_a_failed_run_shows_its_cause_and_keeps_the_chain_folded(error: str, lines: list[str]) -> None:
     page = unescape(
-        banner(RunView(1, "alice", "study", "failed", "why", hosts=HOSTS, refusals={"hub": error}))
+        run_banner(RunView(1, "alice", "study", "failed", "why", hosts=HOSTS, refusals={"hub": error}))
     )
     assert re.findall(r'<p class="faint bad">(.*?)</p>', page) == lines
     assert (error in page.partition("<details>")[2]) == ("raised" in error)

@@ -46,7 +46,7 @@ def permitted_grid(piece: Piece, options: ReadOptions) -> Grid:
 
 
 def _require_only_grouping(options: ReadOptions, rules: Sequence[Mapping[str, Any]]) -> None:
-    """Raise ValueError if a rule allows the column `options.group` for nothing else, but an option names it."""
+    """Raise ValueError if the column `options.group` is under `group_only`, but another option names it."""
     group_only = {key_of(name) for rule in rules for name in rule.get("group_only", ())}
     if options.group is None or key_of(options.group) not in group_only:
         return
@@ -67,7 +67,7 @@ def _require_only_grouping(options: ReadOptions, rules: Sequence[Mapping[str, An
         named += listed(value)
     if key_of(options.group) in map(key_of, named):
         raise ValueError(
-            "its rule 'columns' has the column of 'group' under 'group_only'; remove it from all other options"
+            "its rule 'columns' has the column of 'group' under 'group_only'; remove it from other options"
         )
 
 
@@ -88,9 +88,7 @@ def _permitted_indices(
         never = set(map(key_of, rule["never"]))
         group_only = set(map(key_of, rule.get("group_only", ())))
         restricted = never | group_only
-        if (
-            restricted - {*keys, *stems} and rule["only"] is None
-        ):  # after a typo, the column would be readable
+        if restricted - {*keys, *stems} and rule["only"] is None:  # a typo would leave it readable
             raise ValueError(
                 "its rule 'columns' forbids a column that the table does not have; its owner has to correct "
                 "'never' or 'group_only', or list the others under 'only'"

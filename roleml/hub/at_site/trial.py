@@ -1,0 +1,99 @@
+"""The owner's trial of a waiting run on one batch of her data.
+
+The trial has a process of its own, which gets no login for the broker. It changes neither the record nor the
+budget, so the device has nothing that it could tell the hub.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from roleml.hub.common.messages import Assignment
+from roleml.hub.execution.supervisor import JOB, SUBMISSION, Job, process_environment
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.site_rules.trust import with_trusted_digest
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+#: the folder, within that of a device, with the job and the submission of each waiting run by its digest
+WAITING = "waiting"
+TIMEOUT_S = 1800.0
+
+
+class WaitingRuns:
+    """The files that a trial needs. The device writes them, since only it knows all its settings."""
+
+    def __init__(self, device_folder: Path) -> None:
+        self._folder = device_folder / WAITING
+        self._written: dict[str, Job] | None = None
+
+    def update(self, settings: DeviceSettings, runs: Mapping[str, tuple[Assignment, bytes]]) -> None:
+        """Store these runs, each with its packed submission by its digest, and delete all others."""
+        jobs = {
+            digest: Job(Assignment(run.number, run.owner, "trial"), settings.without_login(), "")
+            for digest, (run, _) in runs.items()
+        }
+        if jobs == self._written:
+            return
+        self._written = jobs
+        shutil.rmtree(self._folder, ignore_errors=True)
+        try:
+            for digest, (_, packed) in runs.items():
+                (self._folder / digest).mkdir(parents=True)
+                (self._folder / digest / SUBMISSION).write_bytes(packed)
+                jobs[digest].write(self._folder / digest)
+        except OSError as error:
+            logger.warning("the waiting runs cannot be stored for a trial: %s", error)
+
+
+def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
+    """Try a waiting run on one batch. Return True if that has worked, and the uncensored output.
+
+    Raises:
+        CommandError: the run does not wait, its code is not trusted, or the device is not running.
+    """
+    run = record.find(id)
+    if run.state != "waiting":
+        raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
+    record.require_trust(run)
+    device_folder = record.folder.absolute()
+    stored = device_folder / WAITING / run.digest
+    if not (stored / JOB).exists():
+        raise CommandError(f"the device has not stored run {id} for a trial; start it with 'roleml join'")
+    job = Job.read(stored)
+    settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)
+    environment = process_environment(settings, device_folder, "embedded://trial")
+    environment.pop("ROLEML_BROKER_PASSWORD", None)
+    (device_folder / "trials").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=device_folder / "trials") as name:
+        folder = Path(name)
+        (folder / "results").mkdir()
+        shutil.copy(stored / SUBMISSION, folder)
+        assignment = replace(job.assignment, number=run.number, owner=run.owner)
+        Job(assignment, replace(settings, max_seconds=None), str(folder / "results")).write(folder)
+        try:
+            process = subprocess.run(
+                [sys.executable, "-u", "-m", "roleml.hub.at_site.trial_process", name],
+                cwd=folder,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                timeout=TIMEOUT_S,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            return False, f"the trial has not ended within {TIMEOUT_S / 60:g} minutes"
+    output = process.stdout.decode(errors="replace").rstrip()
+    # The trial's copy of the code is gone, so tracebacks name the copy in the record.
+    output = output.replace(str(folder / "code"), str(record.files_of(run) / "code"))
+    return process.returncode == 0, output or f"its process has ended with the code {process.returncode}"

@@ -1,0 +1,115 @@
+"""The process of an owner's trial: ``python -m roleml.hub.at_site.trial_process FOLDER``.
+
+It builds the site's roles as the run would, under the same rules, but never starts their actor.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import traceback
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from itertools import islice
+from numbers import Real
+from pathlib import Path
+from typing import Any, NoReturn
+
+from roleml.hosting.foreground import FAILED
+from roleml.hub.common.submission import Submission
+from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.process import RunProcess
+from roleml.hub.execution.supervisor import SUBMISSION, Job
+from roleml.hub.site_rules.policy import refusal_reason, runs_script
+from roleml.library.analytics.table import ClientTable
+from roleml.library.floors import pay_with
+from roleml.library.testing.roles import ModelTester
+from roleml.shared.usage import CommandError
+
+
+class _FirstBatch:
+    """A loader that ends after one batch. It has the other attributes of the loader that it wraps."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __iter__(self) -> Iterator[Any]:
+        return islice(self._loader, 1)
+
+    def __len__(self) -> int:
+        return 1
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+
+def try_job(folder: Path) -> None:
+    """Try each role of the job in a folder, and print the results. Raises whatever the run's code raises."""
+    job = Job.read(folder)
+    submission = Submission.unpack((folder / SUBMISSION).read_bytes())
+    reason = refusal_reason(job.settings, job.assignment, submission)
+    if reason:
+        raise CommandError(f"the device refuses the run: {reason}")
+    device = str(job.settings.name)
+    study = submission.study
+    actor_name = device
+    if study.actors and device not in study.actors:
+        actor_name = study.actors[0]
+    labelled = {label: [device] for label in job.settings.labels}
+    placed = replace(job.assignment, hosts={actor_name: device}, labelled=labelled)
+    if runs_script(study.with_labels(labelled).configs(placed.hosts)[actor_name]):
+        raise CommandError("a script has its own loop, which cannot be limited to one batch; run it yourself")
+
+    process = RunProcess(folder, job, Reporter(sys.stdout.fileno(), None), placed)
+    process.keep_rules()
+    pay_with(None)  # nothing leaves, so nothing is charged
+    process.load_code()
+    (actor,) = process.build_actors()
+    with actor.ctx.activate():
+        roles = {name: role for name, role in actor.roles.items() if _has_element(role, "dataset")}
+        if not roles:
+            raise CommandError("no role of the run has an element 'dataset', so there is no batch to try")
+        for name, role in roles.items():
+            sys.stdout.write(f"{name}: {_try_role(role)}\n")
+
+
+def _has_element(role: Any, name: str) -> bool:
+    return getattr(getattr(role, name, None), "implemented", False)
+
+
+def _try_role(role: Any) -> str:
+    """Let a role's model train or test on the first batch of its data, and return the result in words."""
+    data = role.dataset()
+    if isinstance(data, ClientTable):
+        data.columns("all")
+        return f"has read the columns {', '.join(data.describe()['kinds'])}"
+    if not _has_element(role, "model"):
+        raise CommandError(f"the role {role.name!r} has no element 'model' that could take a batch")
+    if not isinstance(data, Mapping | tuple):  # these are one batch already
+        data = _FirstBatch(data)
+    if isinstance(role, ModelTester):
+        return f"has tested one batch{_format_metrics(role.model().test(data))}"
+    return f"has trained on one batch{_format_metrics(role.model().train(data))}"
+
+
+def _format_metrics(metrics: Mapping[str, Any]) -> str:
+    return "".join(
+        f", {name} {float(value):.4g}" for name, value in metrics.items() if isinstance(value, Real)
+    )
+
+
+def main(folder: Path) -> NoReturn:
+    """Make the trial, print its outcome, and end the process without waiting for its threads."""
+    code = FAILED
+    try:
+        try_job(folder)
+        code = 0
+    except CommandError as error:
+        sys.stdout.write(f"{error}\n")
+    except Exception:  # noqa: BLE001  # the process ends here, and the owner reads why
+        traceback.print_exc()
+    os._exit(code)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

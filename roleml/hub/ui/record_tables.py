@@ -1,0 +1,120 @@
+"""A record in words: the lines that an owner reads before she approves a run, and tables for the console."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from roleml.hub.common.record import Line
+from roleml.hub.common.site_use import HUBS_WORD
+from roleml.hub.common.status_text import align_columns
+from roleml.hub.site_rules.proposal import is_class
+from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
+from roleml.shared.printable import printable
+from roleml.shared.units import size
+
+#: the work of the library's roles, for an owner who does not know their names
+_WORK = {
+    "epoch": "trains a model, and sends its weights and scores",
+    "record-trainer": "trains a model with noise for each record, and sends its weights",
+    "script": "trains with a script, and sends its weights and scores",
+    "statistics-client": "sends counts, sums and category names of the table's columns",
+    "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
+}
+
+
+def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
+    """Return labelled lines that say what a run does at the site, and its outcome."""
+    lines = []
+    if run.use is not None:
+        work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
+        evidence = HUBS_WORD
+        if run.use.signed and not run.use.code_digest:
+            evidence = "(signed with a key that you trust)"
+        lines += [("submitter", f"{run.owner} {evidence}"), ("does", "; ".join(work)), *run.use.lines()]
+        lines.append(("files", str(record.files_of(run))))
+    if run.is_open:
+        lines.append(("attention", _compare_sites(run, record.runs())))
+    lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by), ("reason", run.reason)]
+    if run.began and record.error_log_of(run).exists():
+        lines.append(("tracebacks", str(record.error_log_of(run))))
+    return [(label, text) for label, text in lines if text]
+
+
+def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
+    """Return a warning if another run on the same data has other sites, or else an empty text.
+
+    Runs that have begun or still may begin count. The warning names the one whose sites differ least.
+    """
+    use = run.use
+    if use is None or use.other_sites is None:
+        return ""
+    sites = set(use.other_sites)
+    differing = {}
+    for other in reversed(all_runs):
+        if other.use is None or other.use.other_sites is None or not (other.began or other.is_open):
+            continue
+        shares_data = {*use.data, *use.data.values()} & {*other.use.data, *other.use.data.values()}
+        if shares_data and other.id != run.id and set(other.use.other_sites) != sites:
+            differing[other.id] = set(other.use.other_sites)
+    if not differing:
+        return ""
+    closest = min(differing, key=lambda other_id: len(differing[other_id] ^ sites))
+    changes = {"with": sites - differing[closest], "without": differing[closest] - sites}
+    words = " and ".join(f"{word} {', '.join(sorted(names))}" for word, names in changes.items() if names)
+    return (
+        f"unlike run {closest} on the same data, this run is {words}. "
+        "The difference of two results can reveal a site"
+    )
+
+
+def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:
+    """Return a row for each run, with its details below it."""
+    if not runs:
+        return [f"no run has been offered to the device in {record.folder} yet"]
+    rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
+    head, *rest = align_columns(["ID WHO NAME STATE SINCE UNTIL SENT EPSILON".split(), *rows])
+    lines = [head]
+    for run, row in zip(runs, rest, strict=True):
+        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in run_details(record, run))]
+    return lines
+
+
+def line_table(lines: Sequence[Line]) -> list[str]:
+    """Return a row for each event."""
+    if not lines:
+        return ["the record is empty"]
+    rows = [
+        [
+            _format_time(each.time, 19),
+            str(each.number),
+            each.owner,
+            each.name,
+            each.event,
+            each.by,
+            _event_remark(each),
+        ]
+        for each in lines
+    ]
+    return align_columns([[*"TIME ID WHO NAME EVENT BY".split(), ""], *rows])
+
+
+def run_figures(run: SiteRun) -> list[str]:
+    """Return the start, the end, the bytes and the spent epsilon. Each may be empty."""
+    return [
+        _format_time(run.began or run.asked),
+        _format_time(run.began and run.ended),
+        size(run.nbytes) if run.began else "",
+        "" if run.epsilon is None else f"{run.epsilon:.3g}",
+    ]
+
+
+def _event_remark(line: Line) -> str:
+    """Return the reason, the bytes and the epsilon of an event, as far as it has them."""
+    sent = "" if line.nbytes is None else f"{size(line.nbytes)} in all"
+    spent = "" if line.epsilon is None else f"epsilon {line.epsilon:.3g}"
+    return ", ".join(filter(None, [line.reason, sent, spent]))
+
+
+def _format_time(text: str, length: int = 16) -> str:
+    """Shorten a time in ISO 8601 to `length` characters, as in `2026-12-26 17:12`."""
+    return text[:length].replace("T", " ")
