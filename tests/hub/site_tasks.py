@@ -1,0 +1,45 @@
+"""A user's module for runs on sites. A site's data are a file with the name of a task and a seed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import torch
+from tutorial_tasks import TASKS
+
+
+def read(path: str) -> Any:
+    name, seed = Path(path).read_text().split()
+    torch.manual_seed(int(seed))
+    if name != "texts":
+        return TASKS[name]().data
+    words = torch.randint(2, 12, (40, 4)).tolist()
+    return [" ".join(map(str, each)) for each in words], [int(7 in each) for each in words]
+
+
+def unet() -> Any:
+    return TASKS["segmentation_with_one_channel_and_dice"]().model
+
+
+def fit(model: Any, batches: Any, optimizer: Any) -> None:
+    for x, y in batches:
+        optimizer.zero_grad()
+        (model(x) - y).abs().mean().backward()
+        optimizer.step()
+
+
+def evaluate(model: Any, batches: Any) -> dict[str, float]:
+    errors = torch.cat([(model(x) - y).abs().flatten(1).mean(1) for x, y in batches])
+    return {"loss": errors.mean().item()}
+
+
+def __getattr__(name: str) -> Any:
+    """Offer the model and the loss of each task, as in `survival__loss`."""
+    task, _, part = name.partition("__")
+    if task not in TASKS:
+        raise AttributeError(name)
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        globals()[name] = getattr(TASKS[task](), part)
+    return globals()[name]

@@ -1,0 +1,162 @@
+"""A call gives the same result in a simulation and on three sites over RabbitMQ.
+
+With ROLEML_ALL_TASKS=1, all tasks of `tutorial_tasks.py` run, and not only a sample.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from roleml import federated
+from roleml.federated import on_sites
+from roleml.shared.usage import CommandError
+from tests.broker.broker import Broker
+from tests.broker.fixtures import vhost_on
+from tests.federated import tutorial_tasks
+from tests.hub.world import World, world_on
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+SITES = ["north", "south", "east"]
+RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
+SAMPLE = ["segmentation_2d_with_random_flips", "tagging_padded_by_batch", "lora"]
+OPTIONS: dict[str, Any] = {"rounds": 2, "validation": 0, "batch_size": 8, "lr": 0.1, "seed": 3}
+
+
+@pytest.fixture(scope="module")
+def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+    folder = tmp_path_factory.mktemp("sites")
+    with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, folder, SITES) as world:
+        for name in SITES:
+            (folder / f"{name}.task").touch()
+            (folder / f"{name}.csv").write_text("age\n" + "".join(f"{age}\n" for age in range(20)))
+            world.configure(name, data={"scans": f"{name}.task", "*": f"{name}.csv"})
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("OMP_NUM_THREADS", "1")
+            patch.setattr(sys, "executable", warm_python)
+            world.start_all("hub", *SITES)
+        yield world
+
+
+@pytest.fixture
+def mine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """The user's module. It is neither in the working folder, nor anywhere that a site could find it."""
+    (tmp_path / "code").mkdir()
+    for file in (tutorial_tasks.__file__, Path(__file__).with_name("site_tasks.py")):
+        shutil.copy(file, tmp_path / "code")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path / "code")
+    yield importlib.import_module("site_tasks")
+    del sys.modules["site_tasks"], sys.modules["tutorial_tasks"]
+
+
+def give_task(world: World, name: str) -> list[Path]:
+    paths = [world.folder / f"{site}.task" for site in SITES]
+    for seed, path in enumerate(paths):
+        path.write_text(f"{name} {seed}")
+    return paths
+
+
+def at_hub(world: World) -> dict[str, Any]:
+    return {"hub": world.urls["alice"], "sign": world.folder / "keys/alice.key", "fleet": {"at_least": 3}}
+
+
+def assert_same_weights(*runs: Any) -> None:
+    first, second = (load_file(run.folder / "model.safetensors") for run in runs)
+    torch.testing.assert_close(first, second, rtol=1e-5, atol=1e-6)
+
+
+def tiny_language_model() -> str:
+    import tokenizers
+    import transformers
+
+    words = tokenizers.Tokenizer(tokenizers.models.WordLevel({str(at): at for at in range(12)}, "1"))
+    words.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+    transformers.PreTrainedTokenizerFast(tokenizer_object=words, pad_token="0").save_pretrained("bert")
+    sizes = {"hidden_size": 8, "num_hidden_layers": 1, "num_attention_heads": 1, "intermediate_size": 8}
+    transformers.BertModel(transformers.BertConfig(vocab_size=12, **sizes)).save_pretrained("bert")
+    return "bert"
+
+
+@pytest.mark.parametrize("name", [*tutorial_tasks.TASKS, "lora"] if RUNS_ALL else SAMPLE)
+def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: str) -> None:
+    options = {**OPTIONS, "reader": mine.read}
+    if name == "lora":
+        paths = give_task(world, "texts")
+        options["model"] = tiny_language_model()
+    else:
+        paths = give_task(world, name)
+        options |= getattr(mine, f"{name}__options")
+        for part in ("model", "loss"):
+            value = options[part] = getattr(mine, f"{name}__{part}")
+            if "<locals>" in f"{value!r}{type(value)}" or (name, part) == ("compiled_with_a_sigmoid", "model"):
+                options[part] = f"site_tasks.{name}__{part}"  # as an object, it would be refused
+    simulated = federated.train(data=paths, **options)
+    real = federated.train(data="scans", **options, **at_hub(world))
+    assert_same_weights(simulated, real)
+    assert type(real) is federated.Trained
+    assert [row["round"] for row in real.metrics] == [1, 2]
+
+
+def test_a_model_is_trained_continued_and_tested_without_any_sample(
+    world: World, mine: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    paths = give_task(world, "autoencoder")
+    model = mine.autoencoder__model
+    model.register_parameter("large", torch.nn.Parameter(torch.rand(5 << 20), requires_grad=False))  # 20 MiB
+    options = {**OPTIONS, "reader": mine.read, "loss": torch.nn.L1Loss()}
+    real = federated.train(model, "scans", workers=2, alpha=0.1, **options, **at_hub(world))
+    printed = capsys.readouterr().out
+    assert "asks the sites for the shape" in printed
+    assert "only a simulation uses 'workers', 'alpha'" in " ".join(printed.split())
+    assert "north used 'scans'" in str(real)
+    assert ".count" not in str(real)
+    assert not any(b"amqp" in file.read_bytes() for file in real.folder.glob("*.*") if file.suffix != ".html")
+
+    def interrupt(*_: Any) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(on_sites, "watch", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            federated.train(model, "scans", start_from=real, **options, **at_hub(world))
+    number = max(run.number for run in world.client().overview().runs)
+    assert f"federated.attach({number}, model, hub=URL)" in capsys.readouterr().err
+    continued = federated.attach(number, model, hub=world.urls["alice"])
+    assert_same_weights(real, federated.train(model, paths, **options))
+    assert_same_weights(continued, federated.train(model, paths, start_from=real, **options))
+
+    tested = federated.evaluate(real, "scans", reader=mine.read, **at_hub(world))
+    with torch.no_grad():
+        errors = [(real.model(x) - x).abs().mean().item() for (x,) in (mine.read(each).tensors for each in paths)]
+    assert tested.result["test_loss"] == pytest.approx(sum(errors) / 3, rel=1e-5)
+    own = json.loads((world.folder / f"roleml-north/scores/run-{number + 1}.json").read_text())
+    assert own["loss"] == pytest.approx(errors[0], rel=1e-5)
+
+
+def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any) -> None:
+    paths = give_task(world, "segmentation_with_one_channel_and_dice")
+    options = {**OPTIONS, "reader": mine.read, "fit": mine.fit, "evaluate": mine.evaluate, "validation": 0.2}
+    simulated = federated.train(mine.unet, paths, updates="int8", **options)
+    real = federated.train(mine.unet, "scans", updates="int8", **options, **at_hub(world))
+    assert_same_weights(simulated, real)
+    assert real.result["test_loss"] == pytest.approx(simulated.result["test_loss"], rel=1e-5)
+    with pytest.raises(CommandError, match=r"(?s)refused.*the run is not signed"):
+        federated.train(mine.unet, "scans", **options, hub=world.urls["alice"])
+
+
+def test_statistics_come_from_the_sites(world: World, mine: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    statistics = federated.statistics("patients", hub=world.urls["alice"], fleet={"at_least": 3})
+    assert statistics.study["columns"]["age"]["all"]["count"] == 60
+    assert "north used its default data set as 'patients'" in capsys.readouterr().out
