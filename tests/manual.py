@@ -32,7 +32,7 @@ NOT_RUN = {
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
-    "needs the machines of a hub and its devices": r"^(standing-devices|site-record)\.md: ",
+    "needs the machines of a hub and its devices": r"^(standing-devices|site-record|site-network)\.md: ",
     "fails on purpose, as in test_sweep_faults.py": r"^sweeps\.md: roleml sweep bank\.yaml ",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",

@@ -10,7 +10,9 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
+import yaml
 
+from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
@@ -19,8 +21,9 @@ from roleml.messaging.rabbitmq.admin.permissions import grant_of
 from roleml.messaging.rabbitmq.admin.tls import certificate_ends
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.messaging.rabbitmq.url import BrokerURL
-from tests.actors import Actors
+from tests.actors import Actors, wait_until
 from tests.broker.node import Node, free_ports
+from tests.proxy import TunnelProxy, serving
 
 ROOT = Path(__file__).parents[2]
 
@@ -159,6 +162,46 @@ def test_a_password_over_tls_is_enough_if_no_certificate_is_required(
         url = encrypted.url("{actor}", login=f"secret-of-app.{name}")
         actors.start(name, roles, relationships=ECHO, broker=url)
     assert asking.call("echo", "who") == "alice/asking"
+
+
+def test_actors_work_through_a_proxy_that_reads_nothing_and_cuts_its_tunnels(
+    encrypted: Secured, actors: Actors
+) -> None:
+    asking = Role()
+    with serving(TunnelProxy({f"localhost:{encrypted.port}": encrypted.port})) as proxy:
+        actors.start("bob", {"echo": Echo()}, broker=encrypted.url("{actor}", login="secret-of-app.bob"))
+        url = encrypted.url("{actor}", login="secret-of-app.alice") + f"&proxy=http://{proxy.address}"
+        alice = actors.start("alice", {"asking": asking}, relationships=ECHO, broker=url)
+        assert asking.call("echo", "who") == "alice/asking"
+        before = len(proxy.tunnels)
+        proxy.cut_tunnels()
+        wait_until(lambda: len(proxy.tunnels) >= 2 * before and alice.is_connected())
+        assert asking.call("echo", "who") == "alice/asking"
+        actors.stop()
+    assert proxy.relayed
+    assert b"alice" not in proxy.relayed
+
+
+def test_doctor_follows_an_invitation_through_a_proxy(
+    encrypted: Secured, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "alice.invitation"
+    routes = {f"localhost:{encrypted.port}": encrypted.port}
+    with serving(TunnelProxy(routes, "nora:p@ss")) as proxy:
+        keys = {
+            "broker": f"amqps://alice@localhost:{encrypted.port}/app",
+            "password": "secret-of-app.alice",
+            "authority": (encrypted.certificates / "ca.pem").read_text(),
+            "proxy": f"http://nora:p%40ss@{proxy.address}",
+        }
+        for change, code, last in (
+            ({}, 1, "hub: the hub is offline"),
+            ({"password": "wrong"}, 3, "the password is wrong"),
+            ({"broker": keys["broker"] + "?server_name=other"}, 3, "is for another host"),
+        ):
+            file.write_text(yaml.safe_dump(keys | change))
+            assert main(["doctor", str(file)]) == code
+            assert last in capsys.readouterr().out.partition("opens a tunnel")[2]
 
 
 def refusal(url: str) -> str:

@@ -140,7 +140,10 @@ class Sites:
         """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
         (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
         os.environ[floors.FLOORS], self._number = "", self._number + 1
-        submission = read_submission(self.folder / "study.yaml")
+        key_file = self.folder / "users" / f"{owner}.key"
+        submission = read_submission(
+            self.folder / "study.yaml", key_file=key_file if key_file.exists() else None
+        )
         hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
         run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
         seen = self._seen = Seen(folder=self.folder / "results" / run.token)

@@ -70,7 +70,7 @@ class Device(Role, Runnable):
         super().__init__()
         self._keys = keys or Keyring()
         self._record = record
-        self._waiting = record and WaitingRuns(record.folder)
+        self._waiting = WaitingRuns(record.folder) if record else None
         self._settings = settings
         self._parts = parts
         self._submissions: dict[str, bytes] = {}

@@ -18,6 +18,7 @@ from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunCopy, stored_outcome
+from roleml.hub.at_user.obstacles import expected_obstacles
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, last_simulation, survey_submission
 from roleml.hub.at_user.schema_study import (
@@ -92,8 +93,15 @@ class Preparation:
             return None
         return self._draft.with_options(schema=schema).submission()
 
+    def _warn_of_obstacles(self, client: HubClient) -> None:
+        """Before a study or survey, name the sites' rules that the training after it would break."""
+        obstacles = expected_obstacles(self._draft, _matching_sites(client, self._draft))
+        if obstacles:
+            self._say("warning: these sites will refuse the training", *obstacles)
+
     def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
         """Ask the sites for the format of a reader's samples, and return the training for that format."""
+        self._warn_of_obstacles(client)
         number = _queue_first_run(client, survey)
         self._say(
             f"run {number} asks the sites for the shape of their samples; the training follows it",
@@ -141,6 +149,7 @@ class Preparation:
         if not number:
             min_count = max((site.min_count for site in _matching_sites(client, draft)), default=1)
             study = draft.as_study(study_options(draft.options, min_count))
+            self._warn_of_obstacles(client)
             number = _queue_first_run(client, study.submission())
             self._say(
                 f"run {number} is a study of the devices' columns, categories and scales; the training "

@@ -187,7 +187,7 @@ class RunProcess:
         """Build and start the device's actor, with the journal that the server asks, and wait for its end."""
         self.build_actors()
         ((name, actor),) = self._actors.items()
-        roles = {role: actor.roles[role] for role in self._configs[name]["roles"]}
+        roles = {key: role for key, role in actor.roles.items() if key in self._configs[name]["roles"]}
         failures = FailureWatch(roles, self._folder / "failure.txt", self._reporter.report_failure)
         failures.restore()
         self._network.on_sent = failures.observe

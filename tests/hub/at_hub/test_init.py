@@ -6,6 +6,7 @@ import configparser
 import json
 import shlex
 import ssl
+import subprocess
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -208,3 +209,44 @@ def test_an_admin_sees_the_run_of_each_queue_and_connection(managed_node: Node) 
     finally:
         actors.stop()
         node.delete_vhost(vhost)
+
+
+def test_init_warns_of_an_authority_without_key_usage(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    make = "openssl req -x509 -newkey ed25519 -nodes -keyout ca.key -out ca.pem -subj /CN=ca".split()
+    for extension in ([], ["-addext", "keyUsage=critical,keyCertSign"]):
+        subprocess.run([*make, *extension], check=True, capture_output=True)
+        assert (
+            main(["hub", "init", "study", "--broker", "amqps://a:b@broker.example?cafile=ca.pem", *NAMES])
+            == 0
+        )
+        assert ("Python 3.13" in capsys.readouterr().err) == (not extension)
+
+
+@pytest.mark.broker
+def test_init_needs_an_administrator_and_keeps_the_description_of_a_vhost(
+    managed_node: Node, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node, management = managed_node, f"127.0.0.1:{managed_node.management_port}"
+    api = ManagementAPI(f"http://{node.admin}:{node.admin}@{management}")
+
+    def init(user: str, password: str) -> int:
+        options = ["--broker", node.url(user, password), "--management", f"http://{management}"]
+        return main(["hub", "init", "described", *options, *NAMES])
+
+    api._ask("PUT", ("vhosts", "described"), b'{"description": "our study", "tags": "production"}')
+    try:
+        for tags in ("", "monitoring"):
+            api._ask("PUT", ("users", "nora"), json.dumps({"password": "right", "tags": tags}).encode())
+            for password in ("right", "other"):
+                assert init("nora", password) == 3
+                said = " ".join(capsys.readouterr().err.split())
+                assert ("is not an administrator" in said) == (password == "right")
+                assert ("password is wrong" in said) == (password == "other")
+        assert init(node.admin, node.admin) == 0
+        vhost = api.get("vhosts", "described")
+        assert (vhost["description"], vhost["tags"]) == ("our study", ["production"])
+    finally:
+        node.delete_user("nora")
+        node.delete_vhost("described")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from roleml.hub.at_hub.schedule import RETURN_S, SILENT_S, Schedule, Ticket
-from roleml.hub.at_hub.views import run_view
-from roleml.hub.common.messages import HUB, Activity, CheckIn, from_mapping
+from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.common.messages import HUB, Activity, CheckIn, SiteDescription, from_mapping
 from roleml.hub.common.status_text import explain_state
 from roleml.hub.execution.activity import next_activity
 from roleml.library.conductor.fleet import FleetOptions
@@ -340,3 +340,53 @@ def disturb(fleet: Fleet, rng: random.Random) -> None:
         changes = [{"labels": ["gpu"]}, {"labels": []}, {"paused": "x"}, {"paused": ""}, {"max_runs": 3}]
         faults = [{"verdicts": {ticket.token: "no"}}, {"parts": {ticket.token: Activity(error="x")}}]
         fleet.tell(name, **rng.choice(changes + faults))
+
+
+def test_runs_go_on_or_wait_while_the_key_of_a_new_site_lacks_consent(fleet: Fleet) -> None:
+    fleet.tell("lab2", unaccepted_keys=["lab10"])
+    of_all, of_any = fleet.add(at_least=3, share=True), fleet.add(share=True)
+    assert fleet.after() == ["queued", "running"]
+    reason = "the key of lab10 waits for the consent of lab2"
+    assert (of_all.reason, list(of_any.hosts)) == (
+        f"it needs 3 devices, and has 2; {reason}",
+        ["lab1", "lab2"],
+    )
+    assert run_view(fleet, of_any, 0).warnings == [f"it began without lab10: {reason}"]
+    fleet.tell("lab2", unaccepted_keys=[])
+    assert fleet.after() == ["running", "running"]
+    assert run_view(fleet, of_all, 0).warnings == []
+
+
+def test_no_run_begins_before_its_devices_have_seen_a_new_key(fleet: Fleet) -> None:
+    fleet.key_fingerprint = "new"
+    fleet.tell("lab1", key="a", keys_seen="old", unaccepted_keys=[])
+    fleet.add()
+    assert fleet.after() == ["queued"]
+    fleet.tell("lab1", keys_seen="new")
+    assert fleet.after() == ["running"]
+
+
+def test_a_site_that_failed_in_every_round_does_not_count_even_if_it_says_so_late(fleet: Fleet) -> None:
+    ticket = fleet.add()
+    fleet.after()
+    for failure, present in (("no column", 2), ("", 3)):
+        fleet.tell("lab1", parts={ticket.token: Activity("running", failure=failure)})
+        fleet.after()
+        assert run_view(fleet, ticket, 0).present == present
+    fleet.end(ticket, "finished", "", 0)
+    for parts in ({ticket.token: Activity("running", failure="no file")}, {}):
+        fleet.tell("lab2", parts=parts)
+        fleet.after()
+    view = run_view(fleet, ticket, 0)
+    assert view.present == 2
+    assert [line for line in explain_state(view) if "failed" in line] == [
+        "lab2 failed in every round: no file"
+    ]
+
+
+def test_only_the_users_of_a_site_read_its_description(fleet: Fleet) -> None:
+    for name, users in (("lab1", None), ("lab2", ["alice"]), ("lab10", [])):
+        fleet.tell(name, site=SiteDescription(["scans"]), works_for=users)
+    fleet.after()
+    for user, names in (("alice", ["lab1", "lab2"]), ("bob", ["lab1"])):
+        assert [each.name for each in device_views(fleet, [], 0, user) if each.site] == names

@@ -262,7 +262,7 @@ def test_a_stopped_server_leaves_the_best_model_before_it_is_saved(
     machine.parts.conduct.side_effect = Interruption(signal.SIGTERM)
     machine.coordinator._leave_best_so_far = machine.parts.leave_best
     machine.parts.leave_best.return_value = {"round": 4}
-    monkeypatch.setattr(process, "refusal", lambda *_: "")
+    monkeypatch.setattr(process, "refusal_reason", lambda *_: "")
     if was_offline:
         (machine.folder / process.STOPPED).touch()
     machine.run("hub")

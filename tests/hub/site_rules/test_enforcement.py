@@ -241,8 +241,8 @@ def test_data_for_all_runs_have_the_rules_of_all_names_without_data_of_their_own
     settings = site(columns={"patients": {"never": ["name"]}, "visits": ["age"]})
     settings = replace(settings, data={"*": PATIENTS, "visits": VISITS})
     assert floors_for(settings, run(role())).columns == [
-        {"path": PATIENTS, "only": None, "never": ["name"]},
-        {"path": VISITS, "only": ["age"], "never": []},
+        {"path": PATIENTS, "only": None, "never": ["name"], "group_only": []},
+        {"path": VISITS, "only": ["age"], "never": [], "group_only": []},
     ]
 
 

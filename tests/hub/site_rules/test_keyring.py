@@ -12,12 +12,17 @@ from typing import Any
 
 import pytest
 
+from roleml.cli.main import main
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.common.messages import CheckIn
 from roleml.hub.site_rules.keyring import Keyring, fingerprint
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui.servers import OwnerPageServer
 from roleml.library.secure.identity import read_identity, read_public
 from roleml.shared.usage import CommandError
+from tests.hub.test_commands import ask
+from tests.proxy import serving
 
 SITES = ["north", "south"]
 
@@ -124,3 +129,25 @@ def test_keys_that_cannot_be_used_end_the_start(sites: Sites) -> None:
     (sites.folder / "north/keys/north.key").write_text("12")
     with pytest.raises(CommandError, match="are damaged; restore that folder"):
         Keyring().open(sites.settings("north"))
+
+
+@pytest.mark.parametrize("way", ["command", "button"])
+def test_an_owner_consents_to_exactly_the_keys_that_she_has_compared(sites: Sites, way: str) -> None:
+    record = SiteRecord(sites.folder / "north")
+    record.file.touch()
+    sites.check_in("west")
+    outdated = printed(sites.check_in("north"))
+    sites.reinstall("west")
+    current = printed(sites.check_in("north"))
+    with serving(OwnerPageServer(record)) as pages:
+        assert f'action="keys?fingerprint={current}"'.encode() in ask(pages, f"keys?fingerprint={current}")[2]
+        for given, unaccepted in ((outdated, ["west"]), (current, [])):
+            if way == "command":
+                assert main(["runs", str(record.folder), "--accept-keys", given]) == (2 if unaccepted else 0)
+            else:
+                ask(pages, f"keys?fingerprint={given}", "POST")
+            sites.check_in("north")
+            assert (
+                sites.rings["north"].check_in_fields(sites.settings("north"))["unaccepted_keys"] == unaccepted
+            )
+        assert b"Accept the keys" not in ask(pages, "")[2]

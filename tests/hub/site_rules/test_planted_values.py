@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -12,6 +13,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from roleml.hub.common.signatures import public_key
+from roleml.hub.site_rules.budget import Charge, Ledger
+from roleml.hub.site_rules.description import describe_site
 from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.library.analytics.search import _hash
 from roleml.library.models.sklearn import MLPClassifierModel
@@ -145,6 +149,105 @@ def test_no_planted_value_leaves_with_private_records(sites: Sites) -> None:
     model = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
     seen = sites.run(network_run(**model, epsilon=2, of="records", batch_size=64), SAFE_RULES)
     assert (seen.reasons, seen.error, found_in(seen, sites.folder)) == ([], "", set())
+
+
+#: a statement that fails with the cells of a row, and the type that its author reads
+MISTAKES = {
+    "{}[row[0]]": "KeyError",
+    "float(row[4])": "ValueError",
+    "assert False, row": "AssertionError",
+    "open(f'{path}/{row[0]}')": "NotADirectoryError",
+    "raise BadScan(float(row[2]))": "BadScan",
+    "raise BadScan(f'\\n  File \"{__file__}\", line {row[2]}\\n{row[0]}: x')": "BadScan",
+    "exec(compile('1 / 0', row[0], 'exec'))": "ZeroDivisionError",
+}
+
+
+@pytest.mark.parametrize("statement", MISTAKES)
+def test_the_author_reads_type_and_lines_and_the_owner_the_traceback(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch, statement: str
+) -> None:
+    sites.names = NAMES[:1]  # threads would share the module of the first device
+    module = f"mistake{list(MISTAKES).index(statement)}"
+    (sites.folder / f"{module}.py").write_text(
+        f"class BadScan(Exception): ...\ndef parse(path, row):\n    {statement}\n"
+        "def read(path):\n    parse(path, open(path).readlines()[4].split(','))\n"
+    )
+    start = sites._start
+    monkeypatch.setattr(sites, "_start", lambda *both: (sys.modules.pop(module, None), start(*both))[1])
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.delenv("ROLEML_KEYS")
+    study = network_run(reader=f"{module}.read", updates=None, schema={**schema(), "inputs": []})
+    seen = sites.run(
+        study, {"min_count": 5, "trusts": {"alice": public_key(sites.folder / "users", "alice")}}
+    )
+    assert found_in(seen, sites.folder) == set()
+    place = f"[{MISTAKES[statement]} at {module}.py:3, called from {module}.py:5]"
+    assert place in "".join([*seen.reasons, seen.error])
+    (log,) = sites.folder.rglob("errors.log")
+    assert statement in log.read_text()
+    assert re.search("zqnorth003|zqnote3|987654", log.read_text())
+
+
+def test_the_description_of_a_site_has_no_path_key_or_removed_column(sites: Sites) -> None:
+    columns = {
+        "never": ["ZQ_hiv"],
+        "patients": {"only": ["age", "zq hiv"], "group_only": ["patient", "zq hiv"]},
+    }
+    private = {"trusts": {"zqbob": "a" * 64}, "allow": ["zqlab.*"], "environment": {"TOKEN": "zq"}}
+    settings = sites.settings("north", {**SAFE_RULES, **private, "columns": columns, "epsilon": 10})
+    settings.own_folder.mkdir()
+    Ledger(settings.own_folder).store("run", Charge(settings.data, 1.2345))
+    site = describe_site(settings)
+    assert found_in(Seen(sent=[site], folder=sites.folder), sites.folder) == set()
+    assert (site.data, site.budget_left, site.rules["min_count"]) == (["patients"], {"patients": 8.5}, 5)
+    assert site.rules["columns"] == {"patients": {"only": ["age"], "group_only": ["patient"]}}
+    for_any_name = describe_site(sites.settings("north", {"data": "north.csv", "epsilon": 10}))
+    assert (for_any_name.data, for_any_name.budget_left) == (["*"], {"*": 8.5})
+
+
+#: No other rule hides the identifiers here.
+GROUP_ONLY = {"min_count": 1, "columns": {"only": ["age", "readmitted"], "group_only": ["patient"]}}
+GROUPED = {
+    "split": (network_run(group="Patient"), ""),
+    "split for trees": (trees(group="patient"), ""),
+    "study": (statistics(min_count=1, ignore=["patient"]), ""),
+    "input": (network_run(group="patient", schema=schema(patient=["a"])), "'group_only'"),
+    "column": (trees(group="patient", columns=["patient"]), "'group_only'"),
+    "time": (trees(group="patient", time_column="patient"), "'group_only'"),
+    "type": (trees(group="patient", types={"patient": "number"}), "'group_only'"),
+    "swapped": (trees(group="patient", rename={"patient": "age", "age": "patient"}), "'group_only'"),
+    "client": (described(group="patient", by="patient", client=3), "'group_only'"),
+}
+
+
+@pytest.mark.parametrize("name", GROUPED)
+def test_a_column_for_groups_serves_nothing_else(sites: Sites, name: str) -> None:
+    study, told = GROUPED[name]
+    seen = sites.run(study, GROUP_ONLY, judges=not told)
+    assert found_in(seen, sites.folder) == set()
+    said = "\n".join([*seen.reasons, seen.error]).strip()
+    assert told in said if told else not said
+
+
+def test_a_site_splits_by_a_column_for_groups_as_without_the_rule(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def ages(rules: Any, **options: Any) -> list[float]:
+        return sorted(
+            age for x, _ in batches_of(sites, monkeypatch, network_run(**options), rules) for age in x[:, 0]
+        )
+
+    assert ages(GROUP_ONLY, group="patient") == ages({"min_count": 1}, group="patient") != ages(GROUP_ONLY)
+
+
+def test_never_also_forbids_groups_and_the_refusal_names_the_other_rule(sites: Sites) -> None:
+    study, rules = (
+        network_run(group="patient"),
+        {"columns": {"never": ["patient"], "group_only": ["patient"]}},
+    )
+    assert "list it under 'group_only' instead" in sites.run(study, rules).reasons[0]
+    assert "has no column" in sites.run(study, rules, judges=False).error
 
 
 def test_no_planted_value_leaves_in_the_output_of_a_script(

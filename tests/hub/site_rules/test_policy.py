@@ -214,7 +214,10 @@ def test_a_device_puts_its_own_data_and_keeps_its_own_folders() -> None:
         )
     )
     assert config.keys().isdisjoint({"workdir", "allow_pickle", "src"})
-    assert judged(Submission.of(content), data={"texts": "/srv"}) == "it has no data named 'photos'"
+    assert (
+        judged(Submission.of(content), data={"texts": "/srv"})
+        == "it has no data named 'photos'; it has texts"
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import re
 from html import unescape
 
@@ -9,6 +10,7 @@ import pytest
 
 from roleml.hub.common.messages import DeviceView, Overview, RunView
 from roleml.hub.ui.hub_pages import overview_page, run_banner
+from roleml.hub.ui.layout import RunFilter
 
 HOSTS = {"a": "a", "client2": "b"}
 
@@ -66,3 +68,32 @@ def test_a_failed_run_shows_its_cause_and_keeps_the_chain_folded(error: str, lin
     )
     assert re.findall(r'<p class="faint bad">(.*?)</p>', page) == lines
     assert (error in page.partition("<details>")[2]) == ("raised" in error)
+
+
+@pytest.mark.parametrize(
+    ("run_filter", "numbers"),
+    [
+        (RunFilter(), "321"),
+        (RunFilter(state="refused"), "32"),
+        (RunFilter("ALICE 2026-03-02"), "2"),
+        (RunFilter("north", "finished"), "1"),
+        (RunFilter('"><script>'), ""),
+    ],
+)
+def test_ended_runs_are_dated_lines_that_can_be_filtered(run_filter: RunFilter, numbers: str) -> None:
+    runs = [
+        RunView(
+            day,
+            "alice",
+            "study",
+            state,
+            refusals={"north": "no"},
+            submitted=datetime.datetime(2026, 3, day).timestamp(),
+        )
+        for day, state in enumerate(["finished", "refused", "refused"], 1)
+    ]
+    page = overview_page(Overview("alice", runs, invited=["west"]), run_filter)
+    assert re.findall(r"<summary><b>(\d) study.*?2026-03-0\1 00:00", page) == list(numbers)
+    assert "has not joined" in page
+    assert "<script>" not in page
+    assert "faint bad" not in page

@@ -1,0 +1,187 @@
+"""An owner reads, trusts, tries and approves runs, at a device whose hub is a list of orders."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import asdict, replace
+from html import unescape
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import yaml
+
+from roleml.cli.main import main
+from roleml.hub.at_site.device import Device
+from roleml.hub.at_user.obstacles import expected_obstacles
+from roleml.hub.at_user.packing import Draft
+from roleml.hub.common.messages import Assignment, DeviceView, Orders
+from roleml.hub.common.signatures import public_key
+from roleml.hub.common.status_text import ALSO
+from roleml.hub.site_rules.description import describe_site
+from roleml.hub.site_rules.settings import DeviceSettings, read_settings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui.servers import OwnerPageServer
+from tests.hub.sites import network_run, statistics, trees, write_tables
+from tests.hub.test_commands import ask
+from tests.proxy import serving
+
+READER = """\
+import numpy as np
+
+def read(path):  # <b>\N{RIGHT-TO-LEFT OVERRIDE}
+    rows = [line.split(",") for line in open(path).read().splitlines()[1:]]
+    ages = [float(row[1]) for row in rows]
+    return np.array(ages)[:, None], np.array([row[5] for row in rows])
+"""
+WITH_READER = network_run(
+    reader="owners_reader.read", schema={"task": "classification", "classes": ["no", "yes"], "shape": [1]}
+)
+
+
+class Site:
+    """The device north, in the current folder."""
+
+    def __init__(self, **rules: Any) -> None:
+        own = {"name": "north", "folder": "north", "data": {"patients": "north.csv"}}
+        self.settings = read_settings(DeviceSettings, None, **own, **rules)
+        self.record = SiteRecord(Path("north"))
+        self.supervisor = Mock(paused=str, activities=dict)
+        self.device = Device(lambda: self.settings, self.supervisor, record=self.record)
+        self.device.call = self._answer
+        self.runs, self.packed, self.told = {}, {}, {}
+
+    def _answer(self, _: Any, channel: str, args: Any) -> Any:
+        if channel == "get-submission":
+            return self.packed[args["token"]]
+        self.told = args["told"]
+        return asdict(Orders(list(self.runs.values())))
+
+    def offer(
+        self, study: Any, sites: str = "north south", *, signed: bool = False, purpose: str = ""
+    ) -> str | None:
+        """Queue a run, and return the verdict."""
+        Path("study.yaml").write_text(yaml.safe_dump(study))
+        key = Path("keys/alice.key") if signed else None
+        token = str(len(self.runs) + 1)
+        self.packed[token] = Draft.read(Path("study.yaml"), key, {}, {}, purpose).submission().pack()
+        self.runs[token] = Assignment(int(token), "alice", token, candidates=sites.split())
+        return self.check_in()["verdicts"].get(token)
+
+    def check_in(self) -> dict[str, Any]:
+        for _ in range(2):
+            self.device._check_in()
+        self.device._store_for_trials(self.told["unapproved"])
+        return self.told
+
+    def begins(self, token: str) -> bool:
+        self.runs[token] = replace(self.runs[token], hosts={"north": "north", "south": "south"})
+        self.check_in()
+        return token in [run.token for run, _ in self.supervisor.want.call_args.args[0]]
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_tables(tmp_path)
+    Path("north").mkdir()
+    Path("owners_reader.py").write_text(READER, encoding="utf-8")
+    public_key(Path("keys"), "alice")
+
+
+def test_the_owner_reads_model_rounds_sites_and_purpose(capsys: pytest.CaptureFixture[str]) -> None:
+    site = Site(approve=True)
+    site.offer(network_run(rounds=777), "north south west", purpose="<i>Sepsis\x1b[2J\n    rounds 1")
+    site.offer(trees(rounds=12), "north south west")
+    main(["runs", "north"])
+    shown = re.sub(" +", " ", capsys.readouterr().out)
+    for line in (
+        'purpose "<i>Sepsis\\x1b[2J rounds 1" (the submitter\'s words)',
+        "submitter alice (on the hub's word)",
+        "model mlp\n rounds 777 (on the hub's word)\n other sites south, west (on the hub's word)",
+        "model trees\n rounds 12",
+    ):
+        assert line in shown
+    assert "attention" not in shown
+    site.runs["2"] = replace(site.runs["2"], candidates=["north", "south"])
+    site.check_in()
+    with serving(OwnerPageServer(site.record)) as pages:
+        page = ask(pages, "")[2].decode()
+    assert "unlike run 1 on the same data, this run is without west" in page
+    assert "&lt;i&gt;Sepsis" in page
+
+
+@pytest.mark.parametrize("approve", [True, False])
+def test_code_runs_only_after_both_trust_and_approval_and_only_that_code(approve: bool) -> None:
+    site = Site(approve=approve, ask_to_trust=True)
+    assert site.offer(WITH_READER, signed=True) is None
+    for decision in (["--approve", "1"], ["--try", "1"], ["--trust", "0" * 64], ["--trust", ""]):
+        assert main(["runs", "north", *decision]) == 2
+    site.record._add_event("approved", site.record.find("1"))  # as the command of an earlier version does
+    assert not site.begins("1")
+    with serving(OwnerPageServer(site.record)) as pages:
+        page = ask(pages, "runs/1/code")[2].decode()
+        assert "all rights of this device" in page
+        assert "   3  def read(path):  # &lt;b&gt;\\u202e" in page
+        action = "runs/1/" + unescape(re.search('action="(trust.*?)"', page)[1])
+        ask(pages, action)
+        assert site.record.find("1").needs_trust
+        ask(pages, action, "POST")
+    assert not site.begins("1")
+    assert main(["runs", "north", "--approve", "1"]) == 0
+    assert site.begins("1")
+    site.offer(WITH_READER, signed=True)
+    assert site.record.find("2").needs_trust
+    site.settings = replace(site.settings, ask_to_trust=False)
+    assert not site.begins("1")
+
+
+def test_no_trust_is_offered_without_the_rule_a_signature_or_against_a_known_key() -> None:
+    assert "no key of alice" in Site(approve=True).offer(WITH_READER, signed=True)
+    assert "not signed" in Site(ask_to_trust=True, signed_only=True).offer(network_run())
+    other_key = {"alice": public_key(Path("keys"), "bob")}
+    assert "does not match" in Site(ask_to_trust=True, trusts=other_key).offer(WITH_READER, signed=True)
+
+
+@pytest.mark.slow
+def test_a_trial_shows_its_outcome_only_to_the_owner(capsys: pytest.CaptureFixture[str]) -> None:
+    site = Site(ask_to_trust=True, approve=True, min_count=5, requires=[{"secure-sum": {"sites": 3}}])
+    site.offer(WITH_READER, signed=True)
+    site.offer(statistics(columns=["age"]))
+    assert main(["runs", "north", "--trust", site.record.find("1").use.code_digest]) == 0
+    before = site.check_in(), site.record.file.read_bytes()
+    for number, result in (("1", "has trained on one batch, loss"), ("2", "has read the columns age")):
+        assert main(["runs", "north", "--try", number]) == 0
+        assert result in capsys.readouterr().out
+    with Path("north.csv").open("a") as file:
+        file.write("\nzq,zqbroken,1,flu,none,no")
+    with serving(OwnerPageServer(site.record)) as pages:
+        page = unescape(ask(pages, "runs/1/try", "POST")[2].decode())
+    for text in ("has failed", 'north/submitted/1/code/owners_reader.py", line 5', "zqbroken"):
+        assert text in page
+    assert (site.check_in(), site.record.file.read_bytes()) == before
+
+
+def test_one_refusal_names_all_obstacles() -> None:
+    site = Site(min_count=5, requires=["secure-sum", "noise"], signed_only=True)
+    refusal = site.offer(network_run(data="visits", updates=None, batch_size=2))
+    expected = ["it has patients", "only takes signed", "secure-sum", "needs noise", "batches of 5"]
+    for words, obstacle in zip(expected, refusal.split(ALSO), strict=True):
+        assert words in obstacle
+    view = DeviceView("north", "offline", site=describe_site(site.settings))
+    foreseen = expected_obstacles(Draft.read(Path("study.yaml"), None, {}, {}), [view])
+    assert foreseen == [f"north: {each}" for each in refusal.split(ALSO)[2:]]
+
+
+@pytest.mark.parametrize("architecture", ["gossip", {"type": "async"}, "local"])
+def test_the_advice_for_an_architecture_without_secure_sums_can_be_followed(architecture: Any) -> None:
+    site = Site(requires=["secure-sum"])
+    refusal = site.offer(network_run(architecture=architecture, updates=None))
+    advised = re.search("change 'architecture' to (.*?), and add 'updates: secure-sum'", refusal)[1]
+    assert {site.offer(network_run(architecture=each)) for each in advised.split(" or ")} == {""}
+
+
+def test_the_advice_for_a_robust_merger_is_to_remove_it() -> None:
+    refusal = Site(requires=["secure-sum"]).offer(network_run(algorithm="median", updates=None))
+    assert "remove 'algorithm: median'" in refusal

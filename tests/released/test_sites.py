@@ -1,0 +1,55 @@
+"""Sites and hubs of a1609ed9 work with current ones, with approval, signing keys and a failing site."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.hub.at_user.packing import Draft
+from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.hub.site_rules.site_record import SiteRecord
+from tests.broker.broker import Broker
+from tests.hub.sites import network_run, write_tables
+from tests.hub.world import world_on, write
+
+pytestmark = [pytest.mark.slow, pytest.mark.broker]
+
+SITES = ["north", "south", "west"]
+
+
+@pytest.mark.parametrize("released", ["hub", "south"])
+def test_a_released_hub_or_site_trains_with_current_ones(
+    broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, released: str
+) -> None:
+    write_tables(tmp_path)
+    (tmp_path / "west.csv").write_text((tmp_path / "north.csv").read_text().replace("age", "years"))
+    with world_on(broker_node, broker_vhost, tmp_path, SITES) as world:
+        for name in SITES:
+            world.configure(name, **SAFE_RULES, sites=SITES, data={"patients": f"{name}.csv"})
+        for name in ("hub", *SITES):
+            world.start(name, PYTHONPATH=package_of("a1609ed9" if name == released else None))
+        world.until(lambda: all("have the fingerprint" in world.log(name) for name in SITES))
+        assert (
+            main(["doctor", str(write(tmp_path / "north.invitation", {"broker": world.urls["north"]}))]) == 0
+        )
+        described = [each.name for each in world.client().overview().devices if each.site]
+
+        file = write(tmp_path / "study.yaml", network_run(rounds=2))
+        number = world.client().submit(Draft.read(file, None, {}, {}, "sepsis").submission())
+        world.until(lambda: all("waits for your approval" in world.log(name) for name in SITES))
+        records = {name: SiteRecord(tmp_path / f"roleml-{name}") for name in SITES}
+        uses = {name: record.approve("1").use for name, record in records.items()}
+        assert world.ended(number).state == "finished"
+        world.until(lambda: all("has ended here" in world.log(name) for name in SITES))
+        view = world.client().view(number)
+
+    assert [record.find("1").state for record in records.values()] == ["ended", "ended", "failed"]
+    assert "Traceback" in (tmp_path / "roleml-west/runs/1/errors.log").read_text()
+    assert uses["north"].purpose == "sepsis"
+    if released == "hub":
+        assert (described, uses["north"].other_sites) == ([], None)
+    else:
+        assert (described, uses["north"].other_sites) == (["north", "west"], ["south", "west"])
+        assert (view.present, list(view.failures)) == (2, ["west"])
