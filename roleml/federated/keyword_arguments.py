@@ -107,6 +107,8 @@ class TrainKeywords(TypedDict, total=False):
     False)."""
     max_busy_s: Number | None
     """with the virtual clock: the most processor time for one training; by default 600 s."""
+    test_only: bool | None
+    """test the model of 'start_from' on all rows of the data, without training it."""
     seed: Integer | None
     """the seed of all random numbers of the run (default: 0)."""
     target: Any
@@ -165,6 +167,9 @@ class TrainKeywords(TypedDict, total=False):
     """pass on a dataset's batches as they are, without any preprocessing."""
     ignore_index: Integer | None
     """the label that is not a class; by default that of the loss."""
+    reader: str | Callable[..., Any] | None
+    """your class or function that gets each path of the data, and returns a dataset, a loader, arrays, or a
+    pair of them for training and testing."""
     batch_size: Integer | None
     """the number of samples in a batch (default: 32)."""
     shuffle: bool | None
@@ -246,6 +251,9 @@ class StatisticsKeywords(TypedDict, total=False):
     """further values that mark a missing value, such as -999."""
     sheet: str | None
     """the sheet of an Excel workbook."""
+    reader: str | Callable[..., Any] | None
+    """your class or function that gets each path of the data, and returns a dataset, a loader, arrays, or a
+    pair of them for training and testing."""
     clients: Integer | None
     """the number of clients among which the samples are divided."""
     alpha: Number | None

@@ -10,7 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from roleml.cli.hub.user import say
+from roleml.cli.hub.user import print_listing, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -61,7 +61,8 @@ def _device_folder(file: Path) -> Path:
         keys = checked_content(load_yaml(file), file)
     except (YAMLError, ValueError):
         keys = None
-    keys = keys if isinstance(keys, dict) else {}
+    if not isinstance(keys, dict):
+        keys = {}
     if keys.get("folder"):
         return file.parent / Path(str(keys["folder"])).expanduser()
     folder = Path(f"roleml-{with_host(str(keys.get('name') or file.stem))}")
@@ -100,10 +101,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool) -> int:
     from roleml.hub.ui.record_tables import site_table
 
     runs = record.runs()
-    if as_json:
-        print(json.dumps(list(map(asdict, runs)), indent=2))
-    else:
-        print("\n".join(site_table(record, runs)), flush=True)
+    print_listing(runs, site_table(record, runs), as_json=as_json)
     for run in runs:
         _print_next_steps(record, run)
     change = pending_key_change(record.folder)
@@ -139,7 +137,7 @@ def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) 
     """Print the events of a record, and a warning for each fault of its file. Return the exit code."""
     from roleml.hub.ui.record_tables import line_table
 
-    print(json.dumps(list(map(asdict, lines)), indent=2) if as_json else "\n".join(line_table(lines)))
+    print_listing(lines, line_table(lines), as_json=as_json)
     return _print_warnings(faults)
 
 

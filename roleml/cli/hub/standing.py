@@ -108,7 +108,9 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
         raise CommandError(
             "everybody can read a unit, so it gets no password; write 'broker' and 'password' into FILE"
         )
-    words = [command, *([str(file)] if file else [])]
+    words = [command]
+    if file:
+        words.append(str(file))
     for key, value in options.items():
         flag = "--label" if key == "labels" else f"--{key.replace('_', '-')}"
         for each in filter(None, value if isinstance(value, list) else [value]):

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 from contextlib import ExitStack
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import at_least
 from roleml.cli.hub.owner import add_device, chosen_device, print_lines, stop_here
 from roleml.cli.hub.submit import say_result
-from roleml.cli.hub.user import add_command, connected, say
+from roleml.cli.hub.user import add_command, connected, print_listing, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -23,13 +21,15 @@ CONFIRM_S = 30.0
 
 def register(commands: Any) -> None:
     """Add the commands to the command line."""
-    add_device(stop := add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True))
+    stop = add_command(commands, "stop", "stop a submitted run", run_stop, of_run=True)
+    add_device(stop)
     stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
     add = add_command(commands, "devices", "list the devices of a hub", run_devices).add_argument
     add("--json", action="store_true", help="print all data as JSON")
-    add_device(ui := add_command(commands, "ui", "show devices and runs in a browser", run_ui))
+    ui = add_command(commands, "ui", "show devices and runs in a browser", run_ui)
+    add_device(ui)
     add = ui.add_argument
     add(
         "--host", default="127.0.0.1", help="0.0.0.0 lets a phone connect, without TLS (default: %(default)s)"
@@ -91,11 +91,7 @@ def run_devices(arguments: argparse.Namespace) -> int:
 
     with connected(arguments) as client:
         devices = client.overview().all_devices
-    print(
-        json.dumps(list(map(asdict, devices)), indent=2)
-        if arguments.json
-        else "\n".join(device_table(devices, details=True))
-    )
+    print_listing(devices, device_table(devices, details=True), as_json=arguments.json)
     return 0
 
 
@@ -111,7 +107,7 @@ def list_runs(arguments: argparse.Namespace) -> int:
         if arguments.record:
             return print_lines(*client.get_record(), as_json=arguments.json)
         runs = client.overview().runs
-    print(json.dumps(list(map(asdict, runs)), indent=2) if arguments.json else "\n".join(run_table(runs)))
+    print_listing(runs, run_table(runs), as_json=arguments.json)
     return 0
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import argparse
 import inspect
+import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least
@@ -63,3 +65,11 @@ def say(*lines: str) -> None:
     """Print for people, and indent all lines but the first. The standard output is for ids and paths."""
     if lines:
         print("\n  ".join(map(printable, lines)), file=sys.stderr, flush=True)
+
+
+def print_listing(entries: Sequence[Any], table: list[str], *, as_json: bool) -> None:
+    """Print dataclasses as JSON, or else the lines of their table."""
+    if as_json:
+        print(json.dumps(list(map(asdict, entries)), indent=2), flush=True)
+    else:
+        print("\n".join(table), flush=True)

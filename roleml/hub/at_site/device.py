@@ -134,7 +134,9 @@ class Device(Role, Runnable):
             works_for=settings.works_for,
             **self._keys.check_in_fields(settings),
         )
-        public = told if settings.name == HUB else public_check_in(told, settings.own_folder)
+        public = told
+        if settings.name != HUB:
+            public = public_check_in(told, settings.own_folder)
         orders = from_mapping(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
         if not orders.refusal and self._keys.update(settings, orders.keys):
             self._judged = {}

@@ -129,7 +129,9 @@ def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:
     """Return when the broker accepts the login. Raises MsgConnectionError if it refuses, or is too late."""
     said = ""
     pause_s = FIRST_PAUSE_S
-    end_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+    end_s = math.inf
+    if timeout_s is not None:
+        end_s = time.monotonic() + timeout_s
     while True:
         try:
             sync_connection.connect(url, "login").close()

@@ -62,10 +62,11 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
     }
     rule_by_objection: dict[str, str] = {}
     for rule in (rule for rule in checks if rule in settings.rules_in_force):
-        of_data = _reader_objections(settings, run) if rule in ("min_count", "columns", "epsilon") else ()
-        for objections in (checks[rule](settings, run), of_data):
-            for text in objections:
-                rule_by_objection.setdefault(text, rule)
+        objections = list(checks[rule](settings, run))
+        if rule in ("min_count", "columns", "epsilon"):
+            objections += _reader_objections(settings, run)
+        for text in objections:
+            rule_by_objection.setdefault(text, rule)
     if rule_by_objection:
         raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
 
@@ -281,7 +282,9 @@ def _reader_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
     has_own_readers = run.signed or (bool(settings.allow) and _has_only_default_rules(settings))
     for role in run.own:
         elements = value_at(role, "impl")
-        for element in elements.values() if isinstance(elements, Mapping) else ():
+        if not isinstance(elements, Mapping):
+            elements = {}
+        for element in elements.values():
             given = value_at(element, "constructor_args")
             if is_class(role, "script"):
                 given = value_at(given, "data")

@@ -114,7 +114,10 @@ class Keyring:
         name = str(settings.name)
         folder = self._folder = settings.own_folder / OWN_KEYS
         try:
-            if write_keys(folder, [name], rotate=() if (folder / f"{name}.key").exists() else [name]):
+            without_private_key = []
+            if not (folder / f"{name}.key").exists():
+                without_private_key.append(name)
+            if write_keys(folder, [name], rotate=without_private_key):
                 logger.info("made the signing key %s, which stays on this machine", folder / f"{name}.key")
             read_identity(folder, name)
         except ValueError as error:

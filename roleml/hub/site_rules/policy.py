@@ -235,8 +235,9 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
 
 def _study_with_labels(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
     """Return the study with its labels resolved. While it is queued, a device knows only its own labels."""
-    own = {label: [settings.name or HUB] for label in settings.labels}
-    return submission.study.with_labels(assignment.labelled if assignment.hosts else own)
+    if assignment.hosts:
+        return submission.study.with_labels(assignment.labelled)
+    return submission.study.with_labels({label: [settings.name or HUB] for label in settings.labels})
 
 
 def require_sums(roles: Mapping[str, type | None]) -> None:
@@ -284,9 +285,9 @@ def with_local_paths(
                 return os.path.join(results, value)
             return value
         name = Path(data.removeprefix(DATA)).name
-        path = (
-            settings.data_for(name) if name == Path(study.fleet.data or "").name else settings.data.get(name)
-        )
+        path = settings.data.get(name)
+        if name == Path(study.fleet.data or "").name:  # only the run's main data can be those for any name
+            path = settings.data_for(name)
         if path is None:
             raise MissingDataError(name)
         return path + value.removeprefix(data)
@@ -301,8 +302,12 @@ def _may_be_path(place: _Place) -> bool:
 
 def _is_free_text(place: _Place, has_script: bool) -> bool:
     """Return True if a place in a role is inside an option of data whose values are arbitrary words."""
-    inner = place[3 + has_script :] if place[:3:2] == ("impl", "constructor_args") else ()
-    return bool(inner) and inner[0] in _WORDS
+    if place[:3:2] != ("impl", "constructor_args"):
+        return False
+    within_options = place[3:]
+    if has_script:  # a script has these options under `data`
+        within_options = within_options[1:]
+    return bool(within_options) and within_options[0] in _WORDS
 
 
 def runs_script(config: Mapping[str, Any]) -> bool:
@@ -352,7 +357,10 @@ def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> Non
         raise ValueError(f"{key!r} would write into its data")
     if text.startswith(IN_RUN) and key != _DESTINATION:
         raise ValueError(f"{text} can only be a {_DESTINATION!r}")
-    if _PATH.search(f"data{text.removeprefix(data)}" if data else text.removeprefix(IN_RUN)):
+    relative_path = text.removeprefix(IN_RUN)
+    if data:
+        relative_path = f"data{text.removeprefix(data)}"
+    if _PATH.search(relative_path):
         raise ValueError(f"the path {text} is outside of the run's folder")
     name = SHORT_NAMES.get(text, text) if key in _NAMING_KEYS else text
     package = name.partition(".")[0]

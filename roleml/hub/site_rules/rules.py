@@ -144,7 +144,9 @@ def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
         found["requires"] = None
     given = values.get("epsilon")
     if given is not None:
-        given = without_empty(given) if isinstance(given, Mapping) else {"total": given}
+        if not isinstance(given, Mapping):
+            given = {"total": given}
+        given = without_empty(given)
         budget = found["epsilon"] = Budget(**given | {"unit": given.get("unit", Budget.unit).lower()})
         if budget.delta >= 1:
             problems.add(("epsilon", "delta"), "expected a small probability, such as 0.00001", at_value=True)

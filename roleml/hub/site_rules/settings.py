@@ -54,7 +54,9 @@ def _period_includes(hours: str, moment: datetime.datetime) -> bool:
     begin = found[3] or "00:00"
     end = found[4] or "24:00"
     now = f"{moment:%H:%M}"
-    in_time = begin <= now < end if begin < end else not end <= now < begin
+    in_time = begin <= now < end
+    if end <= begin:  # the period includes midnight
+        in_time = now >= begin or now < end
     return in_time and (moment.weekday() - (now < begin) - first) % 7 <= (last - first) % 7
 
 
@@ -171,7 +173,9 @@ class DeviceSettings(Rules, Settings):
     @property
     def least_rows(self) -> int:
         """The effective `min_count`: that of the file, or else 5 with signing keys and 1 without."""
-        return self.min_count or (MIN_COUNT_WITH_KEYS if self.has_keys else 1)
+        if self.has_keys:
+            return self.min_count or MIN_COUNT_WITH_KEYS
+        return self.min_count or 1
 
     @property
     def rules_in_force(self) -> dict[str, object]:

@@ -9,10 +9,10 @@ import getpass
 import hashlib
 import logging
 import os
+import pprint
 import shutil
 from collections import Counter
 from collections.abc import Collection
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -206,7 +206,10 @@ class SiteRecord(Record):
             asks: true if the run needs the owner's approval. One approval lets a run begin once,
                 and only with the use that the owner has read.
         """
-        name, digest = (submission.study.name, submission.digest) if submission else ("", "")
+        name = digest = ""
+        if submission is not None:
+            name = submission.study.name
+            digest = submission.digest
         with self._up_to_date():
             known = self._runs.get((run.number, run.owner, digest))
         known = known or SiteRun("", run.number, run.owner, name, digest)
@@ -280,20 +283,32 @@ class SiteRecord(Record):
     def _add_event_with_files(
         self, event: str, run: SiteRun, submission: Submission, use: Use, part: str = ""
     ) -> str:
-        """Add an event with the run's use, keep a copy of its files, and return its id."""
-        self._add_event(event, run, use=use, part=part)
+        """Keep a copy of a run's files, add an event with its use, and return the run's id.
+
+        The copy comes first, so that the owner is never asked to trust code of which she sees only a part.
+        """
         with self._up_to_date():
-            run = self._runs[run.number, run.owner, run.digest]
+            run = replace(run, id=run.id or self._next_id(run.number))
         folder = self.files_of(run)
         study = submission.study
         folder.mkdir(parents=True, exist_ok=True)
         shutil.rmtree(folder / "code", ignore_errors=True)
-        with suppress(YAMLError):  # such as an array in the configuration
+        try:
             save_yaml(folder / "config.yaml", study.config)
-        for name, content in study.files.items() if use.signed else ():
-            (folder / "code" / name).parent.mkdir(parents=True, exist_ok=True)
-            (folder / "code" / name).write_bytes(content)
+        except YAMLError:  # such as an array in the configuration
+            (folder / "config.txt").write_text(
+                pprint.pformat(study.config, sort_dicts=False), encoding="utf-8"
+            )
+        if use.signed:
+            for name, content in study.files.items():
+                (folder / "code" / name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / "code" / name).write_bytes(content)
+        self._add_event(event, run, use=use, part=part)
         return run.id
+
+    def _next_id(self, number: int) -> str:
+        """Return the id of the next new run with this number at the hub: `3`, then `3.2`, and so on."""
+        return f"{number}.{self._uses[number] + 1}".removesuffix(".1")
 
     def _add_event(self, event: str, run: SiteRun, **fields: Any) -> None:
         self.add(Line(event, run.number, run.owner, run.name, run.digest, **fields))
@@ -308,8 +323,8 @@ class SiteRecord(Record):
         super()._apply_line(line)
         key = line.number, line.owner, line.digest
         if key not in self._runs:
+            run_id = self._next_id(line.number)
             self._uses[line.number] += 1
-            run_id = f"{line.number}.{self._uses[line.number]}".removesuffix(".1")
             self._runs[key] = SiteRun(
                 run_id, line.number, line.owner, line.name, line.digest, asked=line.time
             )

@@ -8,6 +8,7 @@ from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
 from roleml.hub.site_rules.proposal import is_class
+from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.shared.printable import printable
 from roleml.shared.units import size
@@ -17,6 +18,7 @@ _WORK = {
     "epoch": "trains a model, and sends its weights and scores",
     "record-trainer": "trains a model with noise for each record, and sends its weights",
     "script": "trains with a script, and sends its weights and scores",
+    "tester": "tests a finished model, and sends the counts and sums behind its scores",
     "statistics-client": "sends counts, sums and category names of the table's columns",
     "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
 }
@@ -27,6 +29,8 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     lines = []
     if run.use is not None:
         work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
+        if FORMAT_DESCRIBER in run.use.roles:
+            work.append("sends the shape of the samples, and the number of their classes")
         evidence = HUBS_WORD
         if run.use.signed and not run.use.code_digest:
             evidence = "(signed with a key that you trust)"

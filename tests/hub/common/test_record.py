@@ -229,3 +229,10 @@ def test_the_buttons_decide_only_with_the_secret_and_after_a_question(device: Si
         site.shutdown()
     assert (b"&lt;study&gt;" in first, b"runs/3/approve" in first, b"secure-sum" in question) == (True,) * 3
     assert events(device) == ["asked", "approved", "stopped"]
+
+
+def test_the_owner_is_not_asked_about_code_that_she_could_only_read_in_part(device: SiteRecord) -> None:
+    sent = Submission.of(replace(SENT.study, files={"a": b"", "a/b.py": b"", "unseen.py": b""}))
+    with pytest.raises(FileExistsError):
+        device.verdict(QUEUED, sent, replace(USE, signed=True, code_digest="abc"), asks=True)
+    assert [run.id for run in device.runs()] == ["3"]

@@ -171,7 +171,8 @@ def test_the_author_reads_type_and_lines_and_the_owner_the_traceback(
     module = f"mistake{list(MISTAKES).index(statement)}"
     (sites.folder / f"{module}.py").write_text(
         f"class BadScan(Exception): ...\ndef parse(path, row):\n    {statement}\n"
-        "def read(path):\n    parse(path, open(path).readlines()[4].split(','))\n"
+        "def read(path):\n    parse(path, Path(path).read_text().splitlines()[4].split(','))\n"
+        "from pathlib import Path\n"
     )
     start = sites._start
     monkeypatch.setattr(sites, "_start", lambda *both: (sys.modules.pop(module, None), start(*both))[1])

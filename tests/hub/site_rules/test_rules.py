@@ -218,10 +218,16 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
     data = {"patients": str(sites.folder / "north.csv")}
     protection = ["noise that this device adds for the whole site (epsilon 2)"]
     assert judged(sites, noisy(epsilon=2), {}, use_of) == Use(
-        ["epoch"], data, ["age", "readmitted"], protection, 2
+        ["epoch"],
+        data,
+        ["age", "readmitted"],
+        protection,
+        2,
+        model="mlp",
+        rounds=noisy()["federated"]["rounds"],
     )
     assert judged(sites, trees(), SAFE_RULES, use_of) == Use(
-        ["tree-client"], data, None, ["secure-sum", "min_count 5"]
+        ["tree-client"], data, None, ["secure-sum", "min_count 5"], model="trees", rounds=1
     )
 
 
