@@ -205,7 +205,7 @@ class Censor:
             return without_paths(text)
         with _phrases.lock:
             _phrases.update()
-            return _RUN_OF_HIDDEN.sub(HIDDEN, "".join(self._public_pieces(text[:MOST_CHARACTERS])))
+            return _RUN_OF_HIDDEN.sub(_merge_hidden, "".join(self._public_pieces(text[:MOST_CHARACTERS])))
 
     def _censor_log_line(self, text: str) -> str:
         """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
@@ -288,6 +288,15 @@ class Censor:
             return word
         is_plain = _NUMBER.fullmatch(word) or word in _phrases.words
         return word if cannot_see_cells and is_plain else HIDDEN
+
+
+def _merge_hidden(run: re.Match[str]) -> str:
+    """Return one `HIDDEN` for several in a row. A quote stays if its partner is outside of them."""
+    if run[0].count("'") % 2 == 0:
+        return HIDDEN
+    if run.string[: run.start()].endswith("'"):
+        return f"{HIDDEN}'"
+    return f"'{HIDDEN}"
 
 
 def _string_constants(value: Any) -> Iterator[str]:

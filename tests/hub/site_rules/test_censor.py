@@ -125,3 +125,8 @@ def test_a_check_in_has_no_local_paths(path: str) -> None:
     told = CheckIn(paused=text, verdicts={"t": text}, parts={"t": Activity(error=text)})
     told = public_check_in(told, Path("/srv/ward 3"))
     assert {told.paused, told.verdicts["t"], told.parts["t"].error} == {"cannot write …/job.json"}
+
+
+@pytest.mark.parametrize("text", ["zq zq 'zq'", "'zq' zq zq", "'zq', 'zq'"])
+def test_hidden_words_leave_no_single_quote(text: str) -> None:
+    assert Censor().text(text) == "'…'"
