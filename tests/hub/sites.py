@@ -18,6 +18,7 @@ from roleml.core.role.types import Message
 from roleml.hosting.foreground import describe
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.common.submission import Submission
 from roleml.hub.execution import network, process, server
 from roleml.hub.execution.supervisor import BROKER, SUBMISSION, Job
 from roleml.hub.site_rules.enforcement import check_rules
@@ -137,9 +138,11 @@ class Sites:
 
     def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
         """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
-        (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
         os.environ[floors.FLOORS], self._number = "", self._number + 1
-        submission = read_submission(self.folder / "study.yaml")
+        submission = study
+        if not isinstance(study, Submission):
+            (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
+            submission = read_submission(self.folder / "study.yaml")
         hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
         run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
         seen = self._seen = Seen(folder=self.folder / "results" / run.token)

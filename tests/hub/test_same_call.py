@@ -100,7 +100,10 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
         options |= getattr(mine, f"{name}__options")
         for part in ("model", "loss"):
             value = options[part] = getattr(mine, f"{name}__{part}")
-            if "<locals>" in f"{value!r}{type(value)}" or (name, part) == ("compiled_with_a_sigmoid", "model"):
+            if "<locals>" in f"{value!r}{type(value)}" or (name, part) == (
+                "compiled_with_a_sigmoid",
+                "model",
+            ):
                 options[part] = f"site_tasks.{name}__{part}"  # as an object, it would be refused
     simulated = federated.train(data=paths, **options)
     real = federated.train(data="scans", **options, **at_hub(world))
@@ -139,7 +142,9 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
 
     tested = federated.evaluate(real, "scans", reader=mine.read, **at_hub(world))
     with torch.no_grad():
-        errors = [(real.model(x) - x).abs().mean().item() for (x,) in (mine.read(each).tensors for each in paths)]
+        errors = [
+            (real.model(x) - x).abs().mean().item() for (x,) in (mine.read(each).tensors for each in paths)
+        ]
     assert tested.result["test_loss"] == pytest.approx(sum(errors) / 3, rel=1e-5)
     own = json.loads((world.folder / f"roleml-north/scores/run-{number + 1}.json").read_text())
     assert own["loss"] == pytest.approx(errors[0], rel=1e-5)

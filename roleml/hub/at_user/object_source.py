@@ -7,6 +7,7 @@ it names each class, and lists each attribute. The tensors and arrays of the obj
 from __future__ import annotations
 
 import copyreg
+import importlib
 import inspect
 import math
 import operator
@@ -67,8 +68,11 @@ def source_of_objects(objects: Mapping[str, Any]) -> tuple[str, dict[str, bytes]
     modules: set[str] = set()
     weights = {}
     for variable, value in objects.items():
+        if is_instance_by_name(value, "torch.nn", "Module"):
+            # it lets `for_pickling` include the hooks of gradients, and parameters that are views
+            importlib.import_module("roleml.library.models.torch.copies")
         try:
-            complete = for_pickling(value)  # it includes the hooks and tied weights of a torch module
+            complete = for_pickling(value)
             first_pass = _Writer(shared=())
             first_pass.expression(complete)
             writer = _Writer(shared={key for key, count in first_pass.visits.items() if count > 1})
