@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.signatures import public_key
 from roleml.hub.site_rules.budget import Charge, Ledger
 from roleml.hub.site_rules.description import describe_site
@@ -179,9 +180,10 @@ def test_the_author_reads_type_and_lines_and_the_owner_the_traceback(
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.delenv("ROLEML_KEYS")
     study = network_run(reader=f"{module}.read", updates=None, schema={**schema(), "inputs": []})
-    seen = sites.run(
-        study, {"min_count": 5, "trusts": {"alice": public_key(sites.folder / "users", "alice")}}
-    )
+    trusts = {"alice": public_key(sites.folder / "users", "alice")}
+    (sites.folder / "study.yaml").write_text(json.dumps(study))
+    signed = read_submission(sites.folder / "study.yaml", key_file=sites.folder / "users/alice.key")
+    seen = sites.run(signed, {"min_count": 5, "trusts": trusts})
     assert found_in(seen, sites.folder) == set()
     place = f"[{MISTAKES[statement]} at {module}.py:3, called from {module}.py:5]"
     assert place in "".join([*seen.reasons, seen.error])
