@@ -117,6 +117,7 @@ RML-B016 roles
 RML-B017 handlers
 RML-B018 clock
 RML-B019 certificate
+RML-B020 hub
 """
 
 # Internal errors, which are always caught.
@@ -126,6 +127,8 @@ NOT_SEEN = {
     "Halt": "it stops a run with the virtual clock, which then fails with another error",
     "MalformedError": "a message from outside that is rejected, logged and counted",
     "UnreadableError": "an image file is named, left out and counted",
+    "MissingDataError": "a site turns it into the text of its refusal",
+    "ProxyError": "the cause of a MsgConnectionError, which has its text and its advice",
     "NoSampleError": "`roleml submit` asks the devices for the schema",
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
@@ -216,6 +219,7 @@ def test_every_finding_of_the_doctor_has_a_code() -> None:
     subjects = set()
     for file in (
         "roleml/messaging/rabbitmq/admin/diagnostics.py",
+        "roleml/cli/doctor/invitation.py",
         "roleml/monitoring/diagnosis.py",
         "roleml/monitoring/problems.py",
     ):
