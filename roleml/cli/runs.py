@@ -41,7 +41,6 @@ def register(commands: Any) -> None:
         action="store_true",
         help="print all about each run as JSON: settings, code, versions, result",
     )
-    add = parser.add_mutually_exclusive_group().add_argument
     add("--record", action="store_true", help="list each event in the record of a device or a hub")
     owner.add_decisions(add)
     add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")
@@ -54,6 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.runs.finding import find_folder, runs_in
     from roleml.runs.listing import table
 
+    _require_one_action(arguments)
     if arguments.broker is not None or arguments.name is not None or arguments.delete is not None:
         return _at_hub(arguments)
     folder = find_folder(arguments.folder)
@@ -71,6 +71,14 @@ def run(arguments: argparse.Namespace) -> int:
         for file in devices:
             say(f"the runs of a standing device: roleml runs {file.parent}")
     return 0
+
+
+def _require_one_action(arguments: argparse.Namespace) -> None:
+    """Raise CommandError for flags that exclude each other. argparse could not wrap so long a group."""
+    actions = {"record": "--record", **owner.DECISIONS, "delete": "--delete"}
+    given = [flag for key, flag in actions.items() if getattr(arguments, key) not in (None, False)]
+    if len(given) > 1:
+        raise CommandError(f"{' and '.join(given)} are separate steps; give one of them")
 
 
 def _owner_flag(arguments: argparse.Namespace) -> str:

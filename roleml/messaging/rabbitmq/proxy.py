@@ -162,7 +162,7 @@ class _Handshake(AbstractIOReference):
     def __init__(self, services: _ProxiedServices, sock: socket.socket, on_done: OnDone) -> None:
         self._services = services
         self._socket = sock
-        self._on_done = on_done
+        self._report_outcome = on_done
         self._reply = bytearray()
 
     def cancel(self) -> bool:
@@ -171,12 +171,12 @@ class _Handshake(AbstractIOReference):
     def send_request(self, connection_error: BaseException | None) -> None:
         """Ask for the tunnel, unless the connection to the proxy has failed."""
         if connection_error is not None:
-            self._on_done(connection_error)
+            self._report_outcome(connection_error)
             return
         try:
             self._socket.sendall(self._services.request)  # it fits into the empty buffer of a new socket
         except OSError as error:
-            self._on_done(error)
+            self._report_outcome(error)
             return
         self._services.set_reader(self._socket.fileno(), self._read_reply)
 
@@ -190,7 +190,7 @@ class _Handshake(AbstractIOReference):
         except OSError as error:
             failure = error
         self._services.remove_reader(self._socket.fileno())
-        self._on_done(failure)
+        self._report_outcome(failure)
 
 
 def _host_and_port(host: str, port: int) -> str:

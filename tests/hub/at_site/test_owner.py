@@ -118,6 +118,7 @@ def test_code_runs_only_after_both_trust_and_approval_and_only_that_code(approve
     assert site.offer(WITH_READER, signed=True) is None
     for decision in (["--approve", "1"], ["--try", "1"], ["--trust", "0" * 64], ["--trust", ""]):
         assert main(["runs", "north", *decision]) == 2
+    assert main(["runs", "north", "--approve", "1", "--trust", site.record.find("1").use.code_digest]) == 2
     site.record._add_event("approved", site.record.find("1"))  # as the command of an earlier version does
     assert not site.begins("1")
     with serving(OwnerPageServer(site.record)) as pages:
