@@ -93,15 +93,15 @@ class Preparation:
             return None
         return self._draft.with_options(schema=schema).submission()
 
-    def _warn_of_obstacles(self, client: HubClient) -> None:
+    def _warn_of_obstacles(self, sites: list[DeviceView]) -> None:
         """Before a study or survey, name the sites' rules that the training after it would break."""
-        obstacles = expected_obstacles(self._draft, _matching_sites(client, self._draft))
+        obstacles = expected_obstacles(self._draft, sites)
         if obstacles:
             self._say("warning: these sites will refuse the training", *obstacles)
 
     def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
         """Ask the sites for the format of a reader's samples, and return the training for that format."""
-        self._warn_of_obstacles(client)
+        self._warn_of_obstacles(_matching_sites(client, self._draft))
         number = _queue_first_run(client, survey)
         self._say(
             f"run {number} asks the sites for the shape of their samples; the training follows it",
@@ -147,9 +147,10 @@ class Preparation:
         _check_study_fits(draft, is_requested=self._study is not None)
         number = self._study
         if not number:
-            min_count = max((site.min_count for site in _matching_sites(client, draft)), default=1)
+            devices = _matching_sites(client, draft)
+            min_count = max((device.min_count for device in devices), default=1)
             study = draft.as_study(study_options(draft.options, min_count))
-            self._warn_of_obstacles(client)
+            self._warn_of_obstacles(devices)
             number = _queue_first_run(client, study.submission())
             self._say(
                 f"run {number} is a study of the devices' columns, categories and scales; the training "
