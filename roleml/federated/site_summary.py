@@ -14,7 +14,7 @@ from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.options import OPTIONS
-from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.run import Run
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import size
@@ -80,7 +80,9 @@ def data_set_lines(run: Run) -> Iterator[Line]:
     label = "data"
     for site in sorted(set(run.details[AT_HUB]["devices"].values())):
         names = value_at(run.details, SITE_DATA_SETS, site)
-        if names is None:  # an earlier version, or a site that never started
+        if site in run.details.get(FAILED_SITES, ()):
+            text = f"has failed with its data for {asked!r}"
+        elif names is None:  # an earlier version, or a site that never started
             text = f"was asked for {asked!r}, and has not said what it used"
         else:
             descriptions = [

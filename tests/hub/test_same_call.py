@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 SITES = ["north", "south", "east"]
 RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
-SAMPLE = ["segmentation_2d_with_random_flips", "tagging_padded_by_batch", "lora"]
+SAMPLE = ["segmentation_2d_with_random_flips", "tagging_padded_by_batch"]
 OPTIONS: dict[str, Any] = {"rounds": 2, "validation": 0, "batch_size": 8, "lr": 0.1, "seed": 3}
 
 

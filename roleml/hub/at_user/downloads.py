@@ -16,6 +16,7 @@ from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import OUTCOME, RUN, RUNS
+from roleml.runs.place import FAILED_SITES
 from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Reader
@@ -63,6 +64,10 @@ class RunCopy:
             run = Run.read(self.folder)
             run.state = _STATES[view.state]
             run.reason = "\n".join([*state_and_refusals(view), *view.warnings])
+            run.save()
+        if RUN in self._copied and view.state == "finished" and view.failures:
+            run = Run.read(self.folder)
+            run.details[FAILED_SITES] = sorted(view.failures)
             run.save()
         return RUN in files
 

@@ -44,7 +44,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                     for line in warnings.read_new(view):
                         say(line)
                 logs_due_s = monotonic() + LOGS_S
-            status = (view.state, view.reason, view.present, view.hanging, view.refusals, view.undecided)
+            status = (view.state, view.reason, view.present, view.hanging, view.refusals)
             if status != shown_status or view.position != shown_position:
                 say(*_progress_lines(view, explains=status != shown_status))
             shown_status = status

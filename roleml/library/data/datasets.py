@@ -97,6 +97,11 @@ class Datasets:
             self.labels = [self._scan_labels(dataset_index) for dataset_index in range(len(self.each))]
             #: True if reading an item draws random numbers
             self.is_random = next_draws() != draws_without_reading
+        if self.is_random and self._options.reader is not None:
+            # A site scans only its own datasets, so random labels must not depend on those of other clients.
+            for dataset_index in range(1, len(self.each)):
+                with rng_state.seeded("data"):
+                    self.labels[dataset_index] = self._scan_labels(dataset_index)
 
     def _read_required_items(self, dataset_index: int, positions: Sequence[int]) -> list[Any]:
         """Return the items at `positions` of one dataset.
