@@ -129,7 +129,7 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
         raise CommandError(
             f"the hub has no files of run {number}; its state is: {'; '.join(state_and_refusals(view))}"
         )
-    run_id = json.loads(described)["id"]
+    run_id = str(json.loads(described).get("id"))
     if folder is None:
         folder = RUNS / f"hub-{number}-{Path(view.name).name}"
         if (folder / RUN).exists() and Run.read(folder).id != run_id:  # the run of another hub

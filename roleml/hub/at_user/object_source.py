@@ -16,7 +16,7 @@ import sys
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from pickle import PicklingError, whichmodule
+from pickle import PicklingError, whichmodule  # type: ignore[attr-defined]  # the stubs lack it
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
@@ -145,6 +145,8 @@ class _Writer:
     def _assign(self, value: Any, expression: str) -> str:
         """Append a statement that keeps a value in a new variable, and return the variable's name."""
         stem = re.sub(r"\W", "", type(value).__name__).strip("_").lower()
+        if stem == "pickled":  # the wrapper of `for_pickling`, whose name would mislead an owner
+            stem = "module"
         variable = f"{stem}_{len(self._variables) + 1}"
         self._variables[id(value)] = variable
         self.statements.append(f"{variable} = {expression}")
@@ -169,7 +171,7 @@ class _Writer:
             items = [self.expression(item) for item in value]
         if type(value) is set and not items:
             return "set()"
-        brackets = {tuple: "()", list: "[]"}.get(type(value), "{}")
+        brackets = {"tuple": "()", "list": "[]"}.get(type(value).__name__, "{}")
         inner = ", ".join(items)
         if len(inner) > _LINE_LENGTH:
             inner = "\n" + _indent(",\n".join(items)) + ",\n"

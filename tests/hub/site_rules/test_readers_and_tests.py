@@ -95,7 +95,7 @@ def test_a_test_is_only_answered_in_a_sum(sites: Sites, trained: Any, monkeypatc
     seen = sites.run(evaluation(trained), SAFE_RULES if reason == "rule" else {})
     assert (seen.reasons, seen.error, found_in(seen, sites.folder)) == ([], "", set())
     hits = {
-        name: trained.predict(sites.folder / f"{name}.csv") == [row[-1] for row in rows_of(name)]
+        name: np.array(trained.predict(sites.folder / f"{name}.csv")) == [row[-1] for row in rows_of(name)]
         for name in NAMES
     }
     result = Run.read(seen.folder).result
