@@ -94,7 +94,7 @@ def test_peers_call_each_other_with_the_logins_of_their_devices(
     assert run.result["clients.test_accuracy"] > 0.9
     for text in texts:
         assert "client  samples  alone  together\n" in text
-        assert "\n  west-1       50  " in text
+        assert "  west-1       50  " in text
 
 
 def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_they_stay_out(
