@@ -171,6 +171,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
+    from roleml.runs.notes import add_notes
     from roleml.simulation.launching import begin, launch
     from roleml.simulation.virtual.caller import suggestion
 
@@ -189,6 +190,8 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             )
             if not arguments.quiet and (faster := suggestion(experiment, broker)):
                 _say(f"note: {faster}")
+                if own is not None:
+                    add_notes(own.folder, [("note", faster)])
             folder = None if own is None else announce(own)
             with (
                 own or nullcontext(),
@@ -218,6 +221,8 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
                 write_report(folder)
             return code
         signals.hold()
+        if overview is not None:
+            overview.store_notes(outcome)
         write_report(folder)
         if arguments.json:
             print(outcome.to_json())
@@ -250,11 +255,13 @@ def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> tuple[E
     from roleml.experiments.validation import require_valid, validate
 
     if experiment.short is None:
-        from roleml.experiments.datasets import first_lines
+        from roleml.experiments.datasets import data_summaries, first_lines
 
         experiment = require_valid(experiment)
-        for line in () if arguments.quiet else first_lines(experiment):
-            _say(line)
+        if not arguments.quiet:
+            for line in first_lines(experiment):
+                _say(line)
+            experiment = experiment.with_notes(line for lines in data_summaries(experiment) for line in lines)
         return experiment, None
     from roleml.federated.trees_and_statistics import overview_of
 

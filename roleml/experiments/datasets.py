@@ -73,16 +73,22 @@ def first_lines(experiment: Experiment) -> Iterator[str]:
 
     There are none if the roles do not use RoleML's readers, or if the data cannot be read here.
     """
+    for lines in data_summaries(experiment):
+        from roleml.library.data.description import aligned  # needs NumPy, as such data do
+
+        yield from aligned(lines)
+
+
+def data_summaries(experiment: Experiment) -> Iterator[list[tuple[str, str]]]:
+    """Yield the pairs of a label and a text that describe each of an experiment's first three data sets."""
     if not _mentions_reader(experiment.config):
         return
-    from roleml.library.data.description import aligned
-
     try:
         sources = data_of(experiment, most=3)
     except (OSError, ValueError, TypeError, ImportError):
         return  # the role reports the error with its position, and other clients may have their data
     for data in sources:
-        yield from aligned(data.describe())
+        yield data.describe()
 
 
 def _mentions_reader(value: Any) -> bool:

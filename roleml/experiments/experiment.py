@@ -13,7 +13,7 @@ import logging
 import os
 import random
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -38,6 +38,7 @@ from roleml.experiments.keys import (
 from roleml.experiments.short_form.changes import changed
 from roleml.experiments.short_form.decisions import Decisions, decisions_to_continue
 from roleml.experiments.short_form.description import Description
+from roleml.experiments.short_form.devices import with_clients_as_actors
 from roleml.experiments.short_form.options import (
     check_options,
     form_of,
@@ -52,6 +53,7 @@ from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.folder import IN_RUN
+from roleml.runs.notes import Line, RunNotes
 from roleml.runs.settings import SettingError, replaced, with_settings
 from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
@@ -237,7 +239,20 @@ class Experiment:
         check_section(section, self.marks)
         if not self.is_expanded:
             return self._with(_short_section=section)
-        return self.with_config({**self.config, "experiment": section})
+        return self.with_config(
+            with_clients_as_actors({**self.config, "experiment": section}, self.notes.clients)
+        )
+
+    @property
+    def notes(self) -> RunNotes:
+        """The notes with which this experiment's run begins, and the names of its classes and clients."""
+        description = vars(self).get("_description")
+        notes: RunNotes = description.notes if description else RunNotes()
+        return notes.with_lines(vars(self).get("_note_lines", ()))
+
+    def with_notes(self, lines: Iterable[Line]) -> Experiment:
+        """Return a copy whose run also stores the notes and warnings among these lines of a summary."""
+        return self._with(_note_lines=self.notes.with_lines(lines).lines)
 
     def with_config(self, config: Mapping[str, Any]) -> Experiment:
         """Return a copy with another full configuration, which is not checked."""
@@ -249,6 +264,7 @@ class Experiment:
         The copy keeps this experiment's settings, such as its seed.
         """
         config = {**compiled.config, "experiment": self._section}
+        config = with_clients_as_actors(config, compiled.description.notes.clients)
         return self._with(config=config, _description=compiled.description)
 
     def verbatim(self, key: Sequence[Any], folder: Path) -> Path:

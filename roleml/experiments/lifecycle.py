@@ -35,12 +35,15 @@ from roleml.experiments.validation import require_valid
 from roleml.runs.compat import LossUnit
 from roleml.runs.earlier_files import output_files
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
+from roleml.runs.notes import RunNotes, add_notes
 from roleml.runs.options import OPTIONS
+from roleml.runs.place import AT_HUB
 from roleml.runs.privacy import record_guarantee
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.user_code import own_code
+from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
@@ -188,6 +191,7 @@ def open_run(
         else:
             run.details.pop(OPTIONS, None)  # a run may continue with other settings
         run.save()
+        experiment.notes.write(run.folder)
         file = run.folder / CONFIG
         if file.resolve() not in [path.resolve() for path in keep]:
             try:
@@ -209,6 +213,13 @@ def end_run(
     (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
     if description is not None:
         save_predictor(experiment, run.folder, description)
+    if value_at(run.details, OPTIONS, "test_only"):  # it saves no model that would name the classes
+        classes = value_at(outcome.result, "classes") or ()
+        replace(RunNotes.read(run.folder), classes=classes).write(run.folder)
+    if AT_HUB in run.details and OPTIONS in run.details and isinstance(outcome.result, Mapping):
+        from roleml.runs.score_lines import baseline_of_sites  # needs NumPy, as such a run does
+
+        add_notes(run.folder, baseline_of_sites(outcome.result, RunNotes.read(run.folder).classes))
     replace_text(run.folder / OUTCOME, replace(outcome, run=run).to_json() + "\n")
 
 

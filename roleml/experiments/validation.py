@@ -17,6 +17,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import warn_once
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import form_of
+from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced
 
 if TYPE_CHECKING:
@@ -97,7 +98,19 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             partial = make_algorithm(description.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, description, model)]
             warnings += loss_warnings(plan, description, model)
-    return Validated(experiment.as_validated(description), plan, model, partial, check_warnings, warnings)
+            description = replace(description, notes=_with_data_notes(description.notes, sample))
+    experiment = experiment.as_validated(description).with_notes(("warning", text) for text in warnings)
+    return Validated(experiment, plan, model, partial, check_warnings, warnings)
+
+
+def _with_data_notes(notes: RunNotes, data: Data | None) -> RunNotes:
+    """Add the classes, leaks and trivial baseline of a training's data, which each of its reports needs."""
+    from roleml.runs.score_lines import baseline_of_data  # needs NumPy
+
+    if data is None:
+        return notes
+    lines = [*baseline_of_data(data, "test"), *(("note", leak) for leak in data.leaks)]
+    return replace(notes, classes=data.schema.classes).with_lines(lines)
 
 
 def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experiment:

@@ -8,9 +8,10 @@ from typing import Any
 
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.testing import unused_options_note
-from roleml.federated.overview import Line, Overview, as_table
-from roleml.federated.score_lines import lines_of_test
+from roleml.federated.overview import Overview, as_table
 from roleml.runs.folder import PAGE
+from roleml.runs.notes import Line
+from roleml.runs.score_lines import lines_of_test
 from roleml.shared.units import counted
 
 
@@ -32,8 +33,13 @@ class EvaluationOverview(Overview):
             yield "note", note
         yield from (("warning", text) for text in (*data.warnings, *self._validated.warnings))
 
+    def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
+        """Yield the summary lines with the scores, the baseline and the cost."""
+        yield from lines_of_test(outcome.result)
+        yield from self._cost_lines(outcome)
+
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the text to print after the test: its scores with their intervals, and its report."""
         assert outcome.run is not None
         report = ("report", os.path.relpath(outcome.run.folder / PAGE))
-        return as_table([*lines_of_test(outcome.result), *self._cost_lines(outcome), report])
+        return as_table([*self._result_lines(outcome), report])

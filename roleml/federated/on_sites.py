@@ -6,14 +6,14 @@ import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
 from roleml.federated.loading import load
-from roleml.federated.overview import Line, as_table
+from roleml.federated.overview import as_table
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.site_summary import data_set_lines, summarise_site_run
 from roleml.hub.at_user.client import HubClient, connect
@@ -28,6 +28,7 @@ from roleml.library.prediction.predictor import Predictor
 from roleml.library.script_clients.roles import Weights
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import PAGE, PREDICTOR
+from roleml.runs.notes import Line
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.statistics.result import Statistics
@@ -50,6 +51,8 @@ class HubCall:
     hub: str
     output: Path | None
     quiet: bool
+    #: the notes and warnings that were shown so far
+    _notes: list[Line] = field(default_factory=list)
 
     def submit(self, experiment: Experiment, sign: Any, fleet: Any, purpose: str | None) -> Result:
         """Queue a section `federated` or `statistics` at the hub, and return its result when it has ended."""
@@ -96,7 +99,7 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    run = Run.read(fetch(client, number, self.output)[1].absolute())
+                    run = Run.read(fetch(client, number, self.output, self._notes)[1].absolute())
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue
@@ -142,6 +145,9 @@ class HubCall:
     def _say(self, *lines: str) -> None:
         """Show a message with its details below it. A quiet call only logs the warnings and notes."""
         text = "\n  ".join(map(printable, lines))
+        label, _, note = " ".join(lines).partition(": ")
+        if label in ("note", "warning"):
+            self._notes.append((label, note))
         if self.quiet and text.startswith(("warning", "note")):
             logger.warning("%s", text)
         self._print(text)

@@ -10,6 +10,7 @@ import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,7 @@ from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.architectures import Async, Gossip, make_architecture
 from roleml.library.conductor.clients import ClientNames
-from roleml.library.data.baseline import baseline_of, rare_classes
+from roleml.library.data.baseline import rare_classes
 from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
@@ -41,17 +42,19 @@ from roleml.runs.baselines import baselines_in
 from roleml.runs.compare.differences import format_setting
 from roleml.runs.contributions import describe_imbalance
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
+from roleml.runs.notes import Line, RunNotes
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
+from roleml.runs.score_lines import baseline_of_data, format_number, format_scores
+from roleml.runs.worst_clients import WorstClients
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, size
 
-Line = tuple[str, str]
-
 #: The summary suggests a faster way after a run of at least this time.
 SLOW_S = 5.0
+_CANNOT_PREDICT = "this model cannot predict, since the clients keep a part of it"
 
 
 class Overview:
@@ -81,6 +84,7 @@ class Overview:
             self.before = self._test_pretrained()
             """The metrics of a pretrained model on the test part, before the training."""
             self._lines = list(self._setup_lines())
+        self.experiment = self.experiment.with_notes(self._lines)
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
@@ -127,10 +131,11 @@ class Overview:
         """Yield a summary line about simulated devices and the virtual clock, if the run uses either."""
         devices = self.experiment.devices
         clock = f"on the {self.experiment.clock} clock"
-        parts = [
-            f"{'clients' if pattern == ClientNames.ALL else pattern}: {format_setting(entry)}"
-            for pattern, entry in devices.items()
-        ]
+        name_of = self.experiment.notes.name_of
+        parts = []
+        for pattern, entry in devices.items():
+            names = "clients" if pattern == ClientNames.ALL else "|".join(map(name_of, pattern.split("|")))
+            parts.append(f"{names}: {format_setting(entry)}")
         if len(parts) > 3:
             parts[2:] = [f"{len(parts) - 2} more patterns"]
         if devices or self.experiment.clock != "real":
@@ -317,6 +322,18 @@ class Overview:
         """
         return as_table([*self._result_lines(outcome), *self._next_step_lines(outcome, command)])
 
+    def store_notes(self, outcome: Outcome) -> None:
+        """Add the baseline and the notes of the final summary to the run's folder, for its report."""
+        assert outcome.run is not None
+        folder = outcome.run.folder
+        lines = [(label, text) for label, text in self._result_lines(outcome) if text not in outcome.warnings]
+        if self.partial:
+            lines.append(("note", _CANNOT_PREDICT))
+        notes = RunNotes.read(folder).with_lines(lines)
+        if self.plan.data is not None and self._model.file is not None:
+            notes = replace(notes, classes=self._class_names(self.plan.data, folder))
+        notes.write(folder)
+
     def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the lines of the final summary with the scores, baselines, privacy budget and cost."""
         result = outcome.result if isinstance(outcome.result, Mapping) else {}
@@ -328,21 +345,17 @@ class Overview:
             yield "before", f"{format_scores(self.before, '')} on the test part"
         prefix, scores = self._headline_scores(result)
         yield "result", f"{scores}, with {chosen}"
-        yield from own_model_lines(result)
+        worst_clients = worst_clients_of(outcome, self.experiment.notes)
+        yield from own_model_lines(result, worst_clients)
         data = self.plan.data
         if value_at(self.experiment.short, "roles"):  # overridden roles may have other data
             data = None
         is_from_scripts = prefix == CLIENTS and self.plan.options.script
         if data is not None and prefix is not None and not is_from_scripts:
             split = "validation" if prefix.endswith("val_") else "test"
-            baseline = baseline_of(data, split)
-            if baseline:
-                yield (
-                    "baseline",
-                    f"{format_scores(baseline.scores, '')} by always predicting {baseline.answer}",
-                )
+            yield from baseline_of_data(data, split)
             yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
-        yield from self._client_spread_lines(result, data)
+        yield from self._client_spread_lines(result, data, worst_clients)
         yield from self._participation_lines(outcome, result)
         baselines = baselines_in(result)
         if baselines:
@@ -360,7 +373,9 @@ class Overview:
     def _participation_lines(self, outcome: Outcome, result: Mapping[str, Any]) -> Iterator[Line]:
         """Yield summary lines if some clients are missing in the model or its test, or if a few dominate."""
         clients = clients_of(self.plan).actors or ()
-        imbalance = describe_imbalance(outcome.contributions, clients)
+        name_of = self.experiment.notes.name_of
+        contributions = {name_of(actor): count for actor, count in outcome.contributions.items()}
+        imbalance = describe_imbalance(contributions, list(map(name_of, clients)))
         if imbalance:
             yield "took part", "since the checkpoint, " * self.plan.options.resume + imbalance
         testers = result.get(f"{CLIENTS}test_loss.count", result.get(f"{CLIENTS}test_accuracy.count"))
@@ -389,7 +404,9 @@ class Overview:
                 return prefix, f"{scores} {where}"
         return None, "not tested"
 
-    def _client_spread_lines(self, result: Mapping[str, Any], data: Data | None) -> Iterator[Line]:
+    def _client_spread_lines(
+        self, result: Mapping[str, Any], data: Data | None, worst_clients: Mapping[str, str]
+    ) -> Iterator[Line]:
         """Yield a summary line with the best, median and worst client's score, if the result has them."""
         metrics = metrics_with_spread(result, CLIENTS)
         if not metrics:
@@ -404,7 +421,7 @@ class Overview:
             where = "in their last answers"
         else:
             where = "on their own data"
-        yield "clients", f"{plain_name(metric)} {where}: {format_spread(result, metric)}"
+        yield "clients", f"{plain_name(metric)} {where}: {format_spread(result, metric, worst_clients)}"
 
     def _rare_class_lines(self, data: Data, split: str, outcome: Outcome, per_class: Any) -> Iterator[Line]:
         """Yield a summary line with recall, precision and F1 for each of up to three rare classes.
@@ -485,7 +502,7 @@ class Overview:
         model_path = str(self._model.file).replace("$run", folder)
         yield "model", model_path
         if self.partial:
-            yield "note", "this model cannot predict, since the clients keep a part of it"
+            yield "note", _CANNOT_PREDICT
         else:
             hint = self._prediction_hint(outcome.run.folder, folder, in_python=command is None)
             if hint is not None:
@@ -553,7 +570,15 @@ class Overview:
         return line
 
 
-def own_model_lines(result: Mapping[str, Any]) -> Iterator[Line]:
+def worst_clients_of(outcome: Outcome, notes: RunNotes) -> dict[str, str]:
+    """Return the name of the client with the worst value of each metric in a run's result."""
+    chosen = value_at(outcome.result, "round")
+    step = chosen + 1 if isinstance(chosen, int) else None
+    actors = WorstClients(outcome.metrics).at(step)
+    return {metric: notes.name_of(actor) for metric, actor in actors.items()}
+
+
+def own_model_lines(result: Mapping[str, Any], worst_clients: Mapping[str, str]) -> Iterator[Line]:
     """Yield the summary lines for runs in which each client ends with its own model, as in gossip.
 
     They say how much these models differ, and how their average scores. Other runs get no lines.
@@ -564,7 +589,8 @@ def own_model_lines(result: Mapping[str, Any]) -> Iterator[Line]:
     text = f"their weights are {format_number(result[DISTANCE])} from the mean"
     if names:
         metric = min(names, key=lambda name: not name.endswith("accuracy"))
-        text = f"{plain_name(metric).removeprefix(OWN)}: {format_spread(result, metric)}; {text}"
+        spread = format_spread(result, metric, worst_clients)
+        text = f"{plain_name(metric).removeprefix(OWN)}: {spread}; {text}"
     yield "own models", text
     mean = format_scores(result, f"test_{MEAN_MODEL}")
     if mean:
@@ -577,11 +603,14 @@ def metrics_with_spread(result: Mapping[str, Any], prefix: str) -> list[str]:
     return [name.removesuffix(".best") for name in names]
 
 
-def format_spread(result: Mapping[str, Any], metric: str) -> str:
-    """Format a metric's range over the clients, as in "best 0.950, median 0.900, worst 0.700"."""
-    return ", ".join(
+def format_spread(result: Mapping[str, Any], metric: str, worst_clients: Mapping[str, str]) -> str:
+    """Format a metric's range over the clients, as in "best 0.950, median 0.900, worst 0.700 (north)"."""
+    text = ", ".join(
         f"{end} {format_number(result[f'{metric}.{end}'])}" for end in ("best", "median", "worst")
     )
+    if metric in worst_clients and result[f"{metric}.best"] != result[f"{metric}.worst"]:
+        text += f" ({worst_clients[metric]})"
+    return text
 
 
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
@@ -646,31 +675,6 @@ def _display_name(value: Any) -> str:
     if isinstance(definition, Named) and len(name) > 20:
         return name.rpartition(".")[2]
     return name
-
-
-def format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
-    """Format the scores whose names begin with a prefix, without it: "accuracy 0.950, loss 0.120".
-
-    Details such as `accuracy.worst`, the privacy budget and the metrics of clients' own models are left out.
-    """
-    texts = []
-    for full_name, value in metrics.items():
-        if not full_name.startswith(prefix) or not isinstance(value, float):
-            continue
-        name = full_name.removeprefix(prefix)
-        has_own_line = name in ("epsilon", MODEL_EPSILON, DISTANCE) or name.startswith((OWN, MEAN_MODEL))
-        if "." not in name and not has_own_line:
-            texts.append(f"{name} {format_number(value)}")
-    return ", ".join(texts)
-
-
-def format_number(value: float) -> str:
-    """Format a score with a precision that suits its size: "12,345", "0.950" or "0.00123"."""
-    if abs(value) >= 1000:
-        return f"{value:,.0f}"
-    if abs(value) >= 0.01:
-        return f"{value:.3f}"
-    return f"{value:.3g}"
 
 
 def as_table(lines: Iterable[Line]) -> str:

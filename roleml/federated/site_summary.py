@@ -5,17 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from roleml.experiments.short_form.stored_model import StoredModel
-from roleml.federated.overview import Line, as_table, format_spread, metrics_with_spread, own_model_lines
-from roleml.federated.score_lines import baseline_lines, format_with_intervals, lines_of_test
+from roleml.federated.overview import (
+    as_table,
+    format_spread,
+    metrics_with_spread,
+    own_model_lines,
+    worst_clients_of,
+)
 from roleml.hub.at_user.downloads import result_warnings, stored_outcome
 from roleml.hub.site_rules.rules import ANY
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
-from roleml.runs.folder import PREDICTOR
+from roleml.runs.notes import Line, RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.run import Run
+from roleml.runs.score_lines import baseline_of_sites, format_with_intervals, lines_of_test
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import size
 
@@ -37,7 +42,7 @@ def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
     if value_at(run.details, OPTIONS, "test_only") and "by_client" in result:
         lines = list(lines_of_test(result, shown_prefix="test_"))
     else:
-        lines = list(_training_lines(run, result))
+        lines = list(_training_lines(run, result, worst_clients_of(outcome, RunNotes())))
     lines += data_set_lines(run)
     if outcome.seconds:
         lines.append(("cost", f"{size(outcome.total_bytes or outcome.bytes_sent)} sent, {outcome.took}"))
@@ -45,7 +50,7 @@ def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
     return as_table([*lines, *next_steps])
 
 
-def _training_lines(run: Run, result: Mapping[str, Any]) -> Iterator[Line]:
+def _training_lines(run: Run, result: Mapping[str, Any], worst_clients: Mapping[str, str]) -> Iterator[Line]:
     """Yield the summary lines with a training's scores, baselines, spread over the sites, and epsilon."""
     chosen = "the last model"
     if isinstance(result.get("round"), int):
@@ -56,13 +61,13 @@ def _training_lines(run: Run, result: Mapping[str, Any]) -> Iterator[Line]:
     else:
         scores = format_with_intervals(result, prefix, shown_prefix=prefix.removeprefix(CLIENTS))
         yield "result", f"{scores} {_MEASURED_ON[prefix]}, with {chosen}"
-        if (run.folder / PREDICTOR).exists():
-            yield from baseline_lines(result, prefix, StoredModel.at(str(run.folder)).schema["classes"])
-    yield from own_model_lines(result)
+        yield from baseline_of_sites(result, RunNotes.read(run.folder).classes)
+    yield from own_model_lines(result, worst_clients)
     with_spread = metrics_with_spread(result, CLIENTS)
     if with_spread and len(run.details[AT_HUB]["devices"]) > 1:
         metric = min(with_spread, key=lambda name: (plain_name(name) != "accuracy", name))
-        yield "clients", f"{plain_name(metric)} on their own data: {format_spread(result, metric)}"
+        spread = format_spread(result, metric, worst_clients)
+        yield "clients", f"{plain_name(metric)} on their own data: {spread}"
     baselines = baselines_in(result)
     if baselines:
         yield "or alone?", baselines.verdict

@@ -201,8 +201,8 @@ def _run_experiment(
     folder = None if output is None else Path(output)
     with showing_progress(not quiet):
         validated = validate(experiment, folder)
-    experiment = validated.experiment
     overview = overview_of(validated, folder)
+    experiment = overview.experiment
 
     def say(text: object) -> None:
         """Print a message for the user, unless the run is quiet."""
@@ -214,6 +214,7 @@ def _run_experiment(
     speed_hint = suggestion(experiment)
     if speed_hint:
         say(f"note: {speed_hint}")
+        experiment = experiment.with_notes([("note", speed_hint)])
     if quiet:
         overview.warn()
     display = _choose_display(quiet)
@@ -225,6 +226,7 @@ def _run_experiment(
             experiment = experiment.quieter()
         with nullcontext() if quiet else overview.told():
             outcome = run(experiment, record=record, on_progress=display)
+        overview.store_notes(outcome)
     finally:
         write(record.folder)
     say(overview.summary(outcome))

@@ -13,12 +13,13 @@ from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import Validated
 from roleml.federated.evaluation_overview import EvaluationOverview
-from roleml.federated.overview import Line, Overview, as_table
+from roleml.federated.overview import Overview, as_table
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.data import Data
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import score_sums, scores_of
+from roleml.runs.notes import Line
 from roleml.runs.statistics.result import Statistics
 
 
@@ -72,6 +73,10 @@ class _StatisticsOverview(_TabularOverview):
         if self._method.updates:
             yield "updates", "secure-sum"
 
+    def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
+        """Yield the summary lines with the cost, since statistics have no scores."""
+        return self._cost_lines(outcome)
+
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the text to print after the run: the statistics, the cost, and the paths of the results."""
         assert outcome.run is not None
@@ -80,7 +85,7 @@ class _StatisticsOverview(_TabularOverview):
             return outcome.summary()
         page = Path(min(os.path.relpath(statistics.page), str(statistics.page), key=len))
         files = [("page", str(page)), ("figures", f"{page.with_suffix('.json')}, and .csv")]
-        return f"\n{statistics}\n\n{as_table([*self._cost_lines(outcome), *files])}"
+        return f"\n{statistics}\n\n{as_table([*self._result_lines(outcome), *files])}"
 
 
 class _TreesOverview(_TabularOverview):

@@ -16,6 +16,7 @@ __all__ = [
     "HUB_RECORD",
     "IN_RUN",
     "LOG",
+    "NOTES",
     "OUTCOME",
     "PAGE",
     "PREDICTOR",
@@ -44,6 +45,8 @@ CONFIG = "config.yaml"
 PREDICTOR = "predictor.json"
 #: the result of a simulation; only a complete run has it
 OUTCOME = "outcome.json"
+#: the notes and warnings of the summaries, and the user's names of classes and clients
+NOTES = "notes.json"
 #: the report
 PAGE = "report.html"
 #: the console output of a run in a sweep
@@ -61,6 +64,7 @@ _ROLEML_FILES = (
     CODE,
     CONFIG,
     PREDICTOR,
+    NOTES,
     PAGE,
     LOG,
     "record.csv",

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Compare recorded runs: the settings in which they differ, and the final and the best value of each metric.
 Runs that differ only in their seeds are one row, with the mean and the standard deviation. Test scores
-have a confidence interval. The curves are drawn in one plot, by rounds, bytes or seconds. With a folder of
+have a confidence interval. The curves are drawn in one plot, by rounds, bytes, seconds or samples.
+With a folder of
 runs, such as that of 'roleml sweep', all of its runs are compared. Runs that are not complete are named and
 left out."""
 
@@ -73,14 +74,14 @@ def add_output(parser: argparse.ArgumentParser) -> None:
         "-x",
         "--x-axis",
         dest="x_axes",
-        choices=("rounds", "bytes", "seconds"),
+        choices=("rounds", "bytes", "seconds", "samples"),
         action="append",
         help="horizontal axis of the plot; may be repeated (default: rounds, and bytes if they differ)",
     )
     add(
         "--target",
         metavar="[NAME=]VALUE",
-        help="show the rounds, bytes and seconds needed to reach this value of the first curve, such as 0.9, "
+        help="show the rounds, bytes, seconds and samples up to this value of the first curve, such as 0.9, "
         "or of another metric, such as loss=0.3",
     )
     add("--markdown", metavar="FILE", type=Path, help="also write the table as Markdown")

@@ -10,6 +10,7 @@ from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.helpers import unescaped, varies
 from roleml.runs.defaults import with_run_seed
 from roleml.runs.json_values import plain
+from roleml.runs.notes import RunNotes
 from roleml.shared.collections.nested import value_at
 
 #: the serializer of models that are not torch modules
@@ -86,6 +87,8 @@ class Description:
     samples: Mapping[str, int] = field(default_factory=dict, repr=False, compare=False)
     #: the options of the data that have followed from the model and the loss; None without a short form
     assumed: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
+    #: the notes that are known before the run, and the names of classes and clients
+    notes: RunNotes = field(default_factory=RunNotes, repr=False, compare=False)
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

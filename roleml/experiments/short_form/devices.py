@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.experiments.device_profiles import DEVICE, DEVICES, PROFILES, absolute_traces, check_devices
 from roleml.library.conductor.clients import ClientNames
+from roleml.library.conductor.helpers import match_actors
 from roleml.shared.usage import CommandError, reading
 
 if TYPE_CHECKING:
@@ -70,6 +71,37 @@ def devices_section(value: Any, folder: Path, path: KeyPath) -> dict[str, Any]:
         raise ConfigError(Problem(path, str(error), ConfigError, None, error)) from error
     check_devices(devices or {}, marks)
     return dict(absolute_traces(devices or {}, file.parent, marks))
+
+
+def with_clients_as_actors(config: dict[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
+    """Replace the user's names of clients in a configuration's `devices` by the names of their actors.
+
+    `names` has the name of each client by its actor, such as `{"client1": "north"}`.
+    """
+    devices = config["experiment"].get("devices")
+    if not names or not devices:
+        return config
+    actors = ["conductor"]
+    for profile in config["profiles"]:
+        numbered = [f"{profile['name']}{index + 1}" for index in range(profile.get("count") or 0)]
+        actors += numbered or [profile["name"]]
+    actor_by_name = {name: actor for actor, name in names.items()}
+    resolved: dict[str, Any] = {}
+    for pattern, device in devices.items():
+        resolved.setdefault(
+            _pattern_of_actors(pattern, actors, actor_by_name), device
+        )  # the first one counts
+    return {**config, "experiment": {**config["experiment"], "devices": resolved}}
+
+
+def _pattern_of_actors(pattern: str, actors: list[str], actor_by_name: Mapping[str, str]) -> str:
+    """Convert "north|south" or "clinic-.*" to "client1|client2". What names an actor keeps its meaning."""
+    alternatives = [name if name in actors else actor_by_name.get(name, name) for name in pattern.split("|")]
+    if pattern not in actor_by_name and not match_actors(actors, pattern):
+        matched = [actor_by_name[name] for name in match_actors(actor_by_name, pattern)]
+        literal = [name for name in alternatives if name in actors]
+        alternatives = list(dict.fromkeys([*literal, *matched])) or alternatives
+    return "|".join(alternatives)
 
 
 def _is_yaml_path(value: Any) -> bool:

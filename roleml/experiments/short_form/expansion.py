@@ -53,6 +53,7 @@ from roleml.library.models.files import model_file
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
+from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
@@ -124,7 +125,15 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         metric = description.method.metric
         if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # raises unless it knows if higher is better
-        return Compiled(result, replace(description, assumed=plan.assumed))
+        return Compiled(result, replace(description, assumed=plan.assumed, notes=_client_names_in(plan)))
+
+
+def _client_names_in(plan: Plan) -> RunNotes:
+    """Return the notes of a run with the names that its data give the clients, if they have any."""
+    if plan.data is None or not plan.data.parts.has_names:
+        return RunNotes()
+    clients = clients_of(plan)
+    return RunNotes(clients=dict(zip(clients.actors or (), clients.names or (), strict=True)))
 
 
 def _escape_placeholders(roles: Config) -> Config:

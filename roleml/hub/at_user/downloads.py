@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -16,8 +16,9 @@ from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import OUTCOME, RUN, RUNS
+from roleml.runs.notes import Line, RunNotes, add_notes
+from roleml.runs.pages.charts import number as shown
 from roleml.runs.place import FAILED_SITES
-from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Reader
 from roleml.runs.report.page import write
@@ -117,8 +118,12 @@ def _format_warning(line: LogLine) -> str:
     return f"warning of {line.actor}: {first}"
 
 
-def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[RunView, Path]:
+def fetch(
+    client: HubClient, number: int, folder: Path | None = None, notes: Iterable[Line] = ()
+) -> tuple[RunView, Path]:
     """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
+
+    `notes` are those that only the submitter has seen. They are stored with the hub's.
 
     Raises:
         CommandError: the run has no files, or the folder has something else.
@@ -137,7 +142,9 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
     is_same = (folder / RUN).exists() and Run.read(folder).id == run_id
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
+    earlier_notes = RunNotes.read(folder).lines
     RunCopy(client, number, folder).update(view)
+    add_notes(folder, [*earlier_notes, *notes, *(("warning", text) for text in view.warnings)])
     write(folder)
     return view, folder
 

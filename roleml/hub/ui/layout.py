@@ -1,4 +1,4 @@
-"""The frame and the building blocks of the pages of `roleml ui`, in the style of the report."""
+"""The building blocks of the pages of `roleml ui`, in the style of the report."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from html import escape
 from urllib.parse import urlencode
 
-from roleml.runs.report.page import SCRIPT, STYLE
+from roleml.runs.pages.charts import tiles
+from roleml.runs.pages.frame import html_document, live_part
 from roleml.shared.printable import printable
 
 #: The name that a live page appends to its address when it fetches itself.
@@ -91,21 +92,13 @@ ALL_RUNS = RunFilter()
 
 def document(title: str, body: str, *, live: bool, query: str = "") -> str:
     """Return a whole HTML page. A `live` page fetches itself again and again, with this `query`."""
-    state = f' data-live="{LIVE}{escape(query)}"' if live else ""
-    return (
-        f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8"><title>{escape(title)}</title>'
-        f'<meta name="viewport" content="width=device-width"><style>{STYLE}</style>{PAGE_STYLE}</head>'
-        f'<body{state}><main><section class="part" id="top">{body}</section></main>'
-        f"<script>{SCRIPT}</script></body></html>\n"
-    )
+    return html_document(title, PAGE_STYLE + live_part("top", body), live=LIVE + query if live else None)
 
 
 def page_header(name: str, figures: Mapping[str, object]) -> str:
     """Return the HTML of the title with a user's or device's name, and of large figures by their labels."""
-    items = "".join(f"<li><b>{figure}</b>{label}</li>" for label, figure in figures.items())
     return (
-        f'<div class="title"><h1>RoleML</h1><span class="state">{escape(name)}</span></div>'
-        f'<ul class="facts">{items}</ul>'
+        f'<div class="title"><h1>RoleML</h1><span class="state">{escape(name)}</span></div>{tiles(figures)}'
     )
 
 

@@ -29,8 +29,9 @@ from roleml.hub.ui.layout import LIVE, RunFilter, document
 from roleml.hub.ui.owner_pages import code_page, confirmation_page, site_page, trial_page
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.lock import locked
+from roleml.runs.pages.frame import POLICY
 from roleml.runs.report.data import Reader
-from roleml.runs.report.page import POLICY, html
+from roleml.runs.report.page import html
 from roleml.shared.usage import CommandError
 
 _PATH = re.compile(

@@ -186,6 +186,14 @@ class Coordinator(BaseCoordinator):
         with self._exclusive_run([num_rounds], rounds):
             return self._run_rounds(rounds, lambda progress: self.__next_round(progress, rounds))
 
+    def _usual_epochs(self) -> float:
+        return self.epochs
+
+    @property
+    def _trains_during_tests(self) -> bool:
+        """True if the clients train across rounds, so that nothing may wait for their tests."""
+        return bool(self.__cancel_turns)
+
     def _before_rounds(self) -> None:
         self.__trained_ahead = None
         self.aggregation.describe(self.model())

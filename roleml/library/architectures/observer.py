@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, ClassVar
 
+from roleml.core.actor import rng_state
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
@@ -16,7 +17,18 @@ from roleml.library.architectures.setup import Setup
 from roleml.library.models.arrays import as_array, is_numeric, named
 from roleml.library.peers.consensus import spread
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, of_part, summary
+from roleml.library.rounds.evaluation import Evaluation
+from roleml.library.rounds.metrics import (
+    CLIENTS,
+    DISTANCE,
+    MEAN_MODEL,
+    OWN,
+    PREFIXES,
+    for_model,
+    of_part,
+    summary,
+    worst_clients,
+)
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
 
@@ -36,6 +48,11 @@ def _has_shapes(params: Any, shapes: Mapping[str, tuple[int, ...]]) -> bool:
     return shapes.items() <= _shapes_of(params).items()
 
 
+def _without_spread(metrics: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the means among some metrics, without details such as `accuracy.worst`."""
+    return {name: value for name, value in metrics.items() if "." not in name}
+
+
 class OwnModels(dict[RoleInstanceID, Any]):
     """The parameters of each client's model."""
 
@@ -52,6 +69,7 @@ class Observer(Coordinator):
     """A coordinator whose `train_round` leaves each client's parameters in `models()`.
 
     The element `model` becomes their mean. The metrics also have the `distance` of the models from that mean.
+    Each round has the mean of their scores, as `val_own_accuracy`.
     The result has the spread of their scores, as `test_own_accuracy.worst` and so on.
     """
 
@@ -68,6 +86,7 @@ class Observer(Coordinator):
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
         self.__means = Aggregation(self, weighted=False)
+        self.__own_tests = Evaluation(self.aggregation, self._round_tests.scores)
         self.first_params: Any = None
         """The parameters with which the run has begun."""
         #: the models of the last round, and of those that may become the result
@@ -147,14 +166,34 @@ class Observer(Coordinator):
         super()._tell(this)
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
-        """Test the mean model on a dataset, or with `scores_own_models` a sample of the clients' models."""
-        if not (self.scores_own_models and self.models()):
+        """Test the mean model and a sample of the clients' own models on a dataset."""
+        if not self.models():
             return super()._test_on(dataset, part)
-        if part != "test":
-            found = self.__test_own_models(SAMPLE, dataset)
-            return of_part(part, {name: each for name, each in found.items() if not part or "." not in name})
-        mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
-        return of_part(part, self.__test_own_models(LAST_SAMPLE, dataset, part) | mean)
+        if self.scores_own_models and part == "test":
+            mean = {MEAN_MODEL + name: each for name, each in super()._test_on(dataset, None).items()}
+            return self.__test_own_models(LAST_SAMPLE, dataset, "test_", part) | of_part(part, mean)
+        prefix = PREFIXES.get(part or "", "")
+        if self.scores_own_models:
+            own = self.__test_own_models(SAMPLE, dataset, prefix)
+            return _without_spread(own) if part else own
+        tested = super()._test_on(dataset, part)
+        if part == "test" or not self.has_equal_shapes:
+            return tested
+        with rng_state.preserved():
+            return tested | _without_spread(self.__test_own_models(SAMPLE, dataset, prefix + OWN))
+
+    def _evaluate(self, part: str | None = None) -> dict[str, Any]:
+        """Let the clients test the mean model. If only they have data, a round also tests their own ones."""
+        test_mean_model = super()._evaluate
+        if part == "test" or self.dataset.implemented or self._scored_models() is not None:
+            return test_mean_model(part)
+        tested: dict[str, Any] = {}
+        if self._trains_during_tests:
+            own = self.__test_at_owners(part, meanwhile=lambda: tested.update(test_mean_model(part)))
+        else:
+            tested = test_mean_model(part)
+            own = self.__test_at_owners(part)
+        return tested | _without_spread(own)
 
     @contextmanager
     def _with_model_of(self, best: Best) -> Iterator[None]:
@@ -182,32 +221,52 @@ class Observer(Coordinator):
         if self._scored_models() is not None or not self.models():
             return tested
         if self.dataset.implemented:
-            found = self.__test_own_models(LAST_SAMPLE, self.dataset())
-        elif any(name.startswith(CLIENTS) for name in tested):
-            at_clients = self._round_tests.at_clients(
-                self.model(), "test", goal=self.goal, timeout_s=self._test_timeout_s(), own=self.models()
-            )
-            found = {name.removeprefix(_AT_CLIENTS): each for name, each in at_clients.items()}
-        else:
-            return tested
-        return tested | of_part("test", {OWN + name: each for name, each in found.items()})
+            return tested | self.__test_own_models(LAST_SAMPLE, self.dataset(), f"test_{OWN}")
+        if any(name.startswith(CLIENTS) for name in tested):
+            return tested | self.__test_at_owners("test")
+        return tested
 
-    def __test_own_models(self, most: int, dataset: Any, part: str | None = None) -> dict[str, Any]:
-        """Test at `most` so many models on the same data. Return the mean and the spread of each number."""
+    def __test_at_owners(
+        self, part: str | None, meanwhile: Callable[[], object] | None = None
+    ) -> dict[str, Any]:
+        """Let each client test its own model on its own data. Return metrics such as `val_own_loss`.
+
+        `Evaluation.at_clients` explains the arguments.
+        """
+        metrics = self.__own_tests.at_clients(
+            self.model(),
+            part,
+            goal=self.goal,
+            timeout_s=self._test_timeout_s(),
+            own=self.models(),
+            meanwhile=meanwhile,
+        )
+        for name, actor in self.__own_tests.worst_clients.items():
+            self._round_tests.worst_clients[for_model(name, OWN)] = actor
+        return {for_model(name, OWN): value for name, value in metrics.items()}
+
+    def __test_own_models(
+        self, most: int, dataset: Any, prefix: str, part: str | None = None
+    ) -> dict[str, Any]:
+        """Test at `most` so many models on the same data. Return the mean and the spread of each number.
+
+        The names begin with `prefix`. With the `part` "test", the scores also have confidence intervals.
+        """
         model = self.model()
-        tests = []
+        tests = {}
         clients = sorted(self.models())
         mean = copy.deepcopy(model.get_params())
         try:
             for client in clients[:: math.ceil(len(clients) / most)]:
                 model.set_params(self.models()[client])
                 tested = of_part("test", super()._test_on(dataset, part))
-                tests.append((1.0, {name: each for name, each in tested.items() if isinstance(each, float)}))
+                tests[client] = {name: each for name, each in tested.items() if isinstance(each, float)}
         finally:
             model.set_params(mean)
-        found = {
-            name.removeprefix(_AT_CLIENTS): each for name, each in summary(tests, self.goal.mode_of).items()
-        }
+        metrics = summary([(1.0, each) for each in tests.values()], self.goal.mode_of)
+        for name, actor in worst_clients(metrics, tests).items():
+            self._round_tests.worst_clients[prefix + name.removeprefix(_AT_CLIENTS)] = actor
+        found = {prefix + name.removeprefix(_AT_CLIENTS): each for name, each in metrics.items()}
         return {name: each for name, each in found.items() if name.count(".") < 2}  # no spread of an interval
 
     def __consensus_distance(self) -> float:

@@ -31,7 +31,7 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
     lines = [(name, f"{sum(sizes):,} {source.noun}{_describe_task(schema)}: {purposes}")]
     if parts.clients:
         client_sizes = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
-        if parts.natural and parts.clients[0] != "0":
+        if parts.has_names:
             names = f" ({some(parts.clients, 5)})"
         else:
             names = ""
@@ -90,7 +90,10 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
 
     `marks` has the characters for the bar heights, from empty to full. At most 20 clients are shown.
     """
-    shares = {name: parts.indices("train", at) for at, name in enumerate(parts.clients[:_MAX_CLIENTS])}
+    names = parts.clients[:_MAX_CLIENTS]
+    if not parts.has_names:
+        names = [f"client{index + 1}" for index in range(len(names))]
+    shares = {name: parts.indices("train", at) for at, name in enumerate(names)}
     shares = shares or {"all": parts.indices("train")}
     if targets.task == "multilabel":
         labels = targets.y.reshape(len(targets.y), len(targets.classes), -1).max(axis=2)

@@ -21,8 +21,13 @@ BEGINS_ROUNDS = "begins_rounds"
 CHOSEN_STEP = "chosen_step"
 #: The cost of the learning from the start of the run to the end of a step.
 TOTAL_BYTES, TOTAL_SECONDS = "total_bytes", "total_seconds"
+#: The samples behind all merged updates so far, each counted once for each epoch.
+TOTAL_SAMPLES = "total_samples"
+TOTALS = (TOTAL_BYTES, TOTAL_SECONDS, TOTAL_SAMPLES)
+#: The actor with the worst value of each metric of an entry, by the metric's name.
+WORST_CLIENTS = "worst_clients"
 #: Numbers about the work itself, which say nothing about its quality.
-OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", TOTAL_BYTES, TOTAL_SECONDS)
+OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", *TOTALS)
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.
 LAST_TIME, MOST_STEPS = 253_370_764_800, 2**53
 #: The keys for values that have the name of another part of their line.

@@ -18,6 +18,7 @@ from roleml.library.algorithms import saved_state
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
+from roleml.library.recorder.entries import WORST_CLIENTS
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
@@ -285,7 +286,19 @@ class BaseCoordinator(Role):
     def _tell(self, this: Round) -> None:
         """Emit the event `round-completed`, and log the round's metrics."""
         self.round_completed.emit(args=this.to_args())
-        self.metrics.log(this.number + 1, **this.to_metrics())
+        self.metrics.log(this.number + 1, **this.to_metrics(), **self.__worst_clients_in(this.measured))
+
+    def __worst_clients_in(self, metrics: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the value for the record that names the client behind each `.worst` of these metrics."""
+        known = self._round_tests.worst_clients
+        actors = {name: actor for name, actor in known.items() if f"{name}.worst" in metrics}
+        if not actors:
+            return {}
+        return {WORST_CLIENTS: actors}
+
+    def _usual_epochs(self) -> float:
+        """Return the epochs of a client's training, for answers whose request this role has not seen."""
+        return 1
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         """Test the chosen model on the test parts, which the rounds have not used."""
@@ -363,6 +376,11 @@ class BaseCoordinator(Role):
         progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds
         progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
         this.totals = progress.totals()
+        if self.updates.private or progress.epsilon:  # the clients hide their sizes
+            progress.add_samples(None)
+        else:
+            progress.add_samples(this.trained_samples(self._usual_epochs()))
+        this.total_samples = progress.samples
         progress.clients_validate |= self._round_tests.clients_validate
         if self.goal.metric is not None:
             params = self.model().get_params()
@@ -385,7 +403,9 @@ class BaseCoordinator(Role):
                 step = progress.rounds_done
             else:
                 step = progress.best.round + 1
-            self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
+            self.metrics.log(
+                progress.rounds_done, **tested, **self.__worst_clients_in(tested), chosen_step=step
+            )
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:
             compared = self.__baselines.compare(self.model(), rounds, self.goal, self._scored_models())

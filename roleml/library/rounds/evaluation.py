@@ -15,7 +15,15 @@ from roleml.library.data.counting import Passes
 from roleml.library.models.arrays import named
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.metrics import CLIENTS, as_number, checked_test, failed_loss, of_part, summary
+from roleml.library.rounds.metrics import (
+    CLIENTS,
+    as_number,
+    checked_test,
+    failed_loss,
+    of_part,
+    summary,
+    worst_clients,
+)
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
@@ -39,6 +47,8 @@ class Measuring:
         self.clients_validate = False
         #: the last tests at the clients, with which `Goal.record` compares rounds on the same clients
         self.tests: Tests = {}
+        #: the actor with the worst value of each metric, when that metric was last measured
+        self.worst_clients: dict[str, str] = {}
         self._passes = Passes()
         #: a client for each digest of a schema
         self._schemas: dict[str, object] = {}
@@ -85,6 +95,9 @@ class Measuring:
         self._dispatch_tests(answers, take, logger)
         self.tests = tests
         found = summary([test[:2] for each in tests.values() for test in each.values()], goal.mode_of)
+        for of_one_part in tests.values():
+            by_client = {client: metrics for client, (_, metrics, _) in of_one_part.items()}
+            self.worst_clients |= worst_clients(found, by_client)
         samples = sum(size for size, own, _ in tests.get("test", {}).values() if "test_accuracy" in own)
         if not clients_with_groups:  # else the interval would need the results of single groups
             found |= interval_of_accuracy(found, samples, f"{CLIENTS}test_accuracy")

@@ -81,6 +81,12 @@ def plain_name(metric: str) -> str:
     return name
 
 
+def for_model(metric: str, model: str) -> str:
+    """Name a metric for `OWN` or `MEAN_MODEL`: `clients.test_loss` becomes `test_own_loss`."""
+    name = _strip_prefixes(metric)
+    return metric.removeprefix(CLIENTS).removesuffix(name) + model + name
+
+
 def _strip_prefixes(metric: str) -> str:
     """Remove `clients.`, and `val_` or `test_`, from the start of a metric's name."""
     return metric.removeprefix(CLIENTS).removeprefix(PREFIXES.get(part_of(metric) or "", ""))
@@ -178,6 +184,19 @@ def summary(
                 else:
                     found[f"{prefix}.best"] = max(values)
     return found
+
+
+def worst_clients(spread: Mapping[str, Any], tests: Mapping[Any, Mapping[str, Any]]) -> dict[str, str]:
+    """Return the actor that has the `.worst` value of each metric in `spread`, a result of `summary`.
+
+    `tests` has the metrics of each client's role. Of several with the same value, the first is named.
+    """
+    actors: dict[str, str] = {}
+    for client, metrics in sorted(tests.items()):
+        for name, value in metrics.items():
+            if isinstance(value, int | float) and spread.get(f"{CLIENTS}{name}.worst") == value:
+                actors.setdefault(CLIENTS + name, str(client).partition("/")[0])
+    return actors
 
 
 def _split_words(name: str) -> list[str]:

@@ -157,6 +157,9 @@ class PartialSum:
             this.answers[client] = rest
         else:
             this.late_answers[client] = rest
+        epochs = answer.message.args.get("num_epochs")
+        if isinstance(epochs, int | float):
+            this.epochs[client] = epochs
         if self._step.late_answers:
             this.update_counts[client] += 1
         self.count += 1

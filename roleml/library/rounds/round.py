@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,8 +11,10 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.models.entries import Votes
+from roleml.library.recorder.entries import TOTAL_SAMPLES
 from roleml.library.rounds.participation import answers_needed
 from roleml.library.updates.step import Cohort
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
@@ -110,6 +113,26 @@ class Round:
     waited_s: float = 0.0
     #: the number of merged updates of the clients that may have several: see `contributions`
     update_counts: Counter[RoleInstanceID] = field(default_factory=Counter)
+    #: the epochs that each answering client was asked to train, where this role has asked it
+    epochs: dict[RoleInstanceID, float] = field(default_factory=dict)
+    #: the `trained_samples` of the run up to the end of this round, if they are known
+    total_samples: int | None = None
+
+    def trained_samples(self, usual_epochs: float) -> int | None:
+        """Return the samples times the epochs of all merged updates, or None if a client has told no size.
+
+        `usual_epochs` holds for the clients that are not in `epochs`.
+        """
+        answers = self.late_answers | self.answers
+        total = 0.0
+        for client, updates in self.contributions.items():
+            samples = value_at(answers.get(client), "data_size")
+            if not isinstance(samples, int | float):
+                return None
+            total += updates * samples * self.epochs.get(client, usual_epochs)
+        if not math.isfinite(total):  # a client may claim any size
+            return None
+        return round(total)
 
     @property
     def contributions(self) -> Counter[RoleInstanceID]:
@@ -193,4 +216,6 @@ class Round:
         if contributions != Counter(self.asked):  # else `participants` says it all
             named["contributions"] = {str(client): count for client, count in sorted(contributions.items())}
         transferred = {"bytes": self.nbytes, "update_bytes": self.update_nbytes, **self.totals}
+        if self.total_samples:
+            transferred[TOTAL_SAMPLES] = self.total_samples
         return {**self.training, **self.measured, **named, "seconds": self.seconds, **transferred}

@@ -77,6 +77,15 @@ class Progress(Cost):
     partial_tests: int = 0
     #: the last round that has won a comparison, even if it did not stay the best
     last_better: int | None = None
+    #: the trained samples of all rounds; None if they are unknown for any round
+    samples: int | None = 0
+
+    def add_samples(self, samples: int | None) -> None:
+        """Count a round's trained samples. None, for an unknown number, makes the total unknown."""
+        if samples is None or self.samples is None:
+            self.samples = None
+        else:
+            self.samples += samples
 
     def add_epsilons(self, answers: Iterable[Mapping[str, Any]]) -> float:
         """Count the privacy that clients report as spent, and return `epsilon`: see `RecordTrainer`."""
@@ -121,7 +130,8 @@ class Progress(Cost):
     def of_state(state: Mapping[str, Any]) -> Progress:
         """Restore the progress from a checkpoint."""
         rounds = {name: Best(**state[name]) for name in ("best", "runner_up") if state.get(name)}
-        return Progress(**{**state, **rounds})
+        uncounted: dict[str, Any] = {"samples": None}  # in the checkpoints of earlier releases
+        return Progress(**{**uncounted, **state, **rounds})
 
 
 def leave_best_so_far(role: object) -> dict[str, Any] | None:

@@ -126,7 +126,7 @@ class _Process:
     """The process of a script. Its output goes to the log."""
 
     def __init__(self, command: Sequence[str], client: int, clients: int, seed: int = 0) -> None:
-        self._name = Path(command[0]).name + (f" (client {client})" if clients > 1 else "")
+        self._name = Path(command[0]).name + (f" (client{client + 1})" if clients > 1 else "")
         self._errors: deque[bytes] = deque(maxlen=200)
         self._children = Children()
         self._pending = False

@@ -15,7 +15,7 @@ from roleml.core.role.types import Message
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
-from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary
+from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary, worst_clients
 from roleml.library.rounds.round import Round
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
@@ -118,6 +118,8 @@ class ScriptCoordinator(FLCoordinator):
         hidden = DETAILS if self.updates.secure else ()  # a sum does not tell the spread
         found = {name: value for name, value in summary(told).items() if not name.endswith(hidden)}
         self._reported = this.evaluation = found
+        by_client = {client: answer.get("metrics") or {} for client, answer in this.answers.items()}
+        self._round_tests.worst_clients |= worst_clients(found, by_client)
         for name in {name for _, metrics in told for name in metrics}:
             if f"{CLIENTS}{name}.worst" in self._reported:
                 values = [metrics[name] for _, metrics in told if not math.isnan(metrics.get(name, math.nan))]

@@ -22,7 +22,7 @@ def compare(
         metrics: their names; by default, those of the server.
         last: the number of steps whose mean is the final value.
         target: a value of the first curve, or of another metric as in `"loss=0.3"`. The table then has the
-            rounds, bytes and seconds needed to reach it.
+            rounds, bytes, seconds and samples needed to reach it.
     """
     # `roleml --help` imports this package, and must not load the library
     from roleml.runs.compare.comparison import compare as grouped

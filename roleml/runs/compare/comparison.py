@@ -12,10 +12,20 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from roleml.library.recorder.entries import TOTAL_SECONDS
-from roleml.library.rounds.metrics import CLIENTS, MODES, Mode, mode_of, plain_name
+from roleml.library.rounds.metrics import (
+    CLIENTS,
+    MEAN_MODEL,
+    MODES,
+    OWN,
+    Mode,
+    for_model,
+    mode_of,
+    plain_name,
+)
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
 from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, align_curves, cumulative_cost, curve_by_cost
 from roleml.runs.compare.differences import canonical_json, differences, relevant_settings, without_seeds
+from roleml.runs.compare.own_models import is_score, keeps_own_models, with_scores_by_model
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
@@ -99,7 +109,7 @@ class Group:
         if not runs or not all(map(math.isfinite, [*scores, *lows, *highs])):
             return None
         low, high = over_seeds(scores, list(zip(lows, highs, strict=True)))
-        name = plain_name(metric)
+        name = plain_name(metric).removeprefix(OWN).removeprefix(MEAN_MODEL)
         if name != "r2":
             low = max(low, 0.0)
         if name in (*SHARES, "r2"):
@@ -162,6 +172,25 @@ class Comparison:
     target: Target | None = None
     #: True if the user has chosen the `metrics`
     chosen: bool = False
+    #: True if the clients of some runs keep their own models, which are then shown beside the mean model
+    has_own_models: bool = False
+
+    def by_model(self, metrics: Sequence[str]) -> list[str]:
+        """Return the metrics to show in place of these: the own models' scores, and one of the mean model.
+
+        They stay as they are if the user has chosen them, or if no clients keep their own models.
+        """
+        if not self.has_own_models:
+            return list(metrics)
+        shown = []
+        for metric in metrics:
+            if not is_score(metric):
+                shown.append(metric)
+            elif metric == metrics[0]:
+                shown += [for_model(metric, OWN), for_model(metric, MEAN_MODEL)]
+            else:
+                shown.append(for_model(metric, OWN))
+        return [name for name in dict.fromkeys(shown) if any(group.count(name) for group in self.groups)]
 
     @property
     def is_virtual(self) -> bool:
@@ -178,7 +207,10 @@ class Comparison:
         return SECOND
 
     def title(self, metric: str) -> str:
-        """Return the name of a metric, with the word `simulated` before a simulated time."""
+        """Return the name of a metric, and say if it is a simulated time, or whose model it scores."""
+        for model, label in ((OWN, "own models"), (MEAN_MODEL, "mean model")):
+            if self.has_own_models and plain_name(metric).startswith(model):
+                return f"{metric.replace(model, '', 1)} ({label})"
         is_time = metric.rpartition(".")[2] in (SECONDS, TOTAL_SECONDS)
         if is_time and self.is_virtual:
             return f"simulated {metric}"
@@ -204,6 +236,9 @@ def compare(
     runs, left_out = _select_usable_runs(runs, labels or {})
     if not runs and left_out:
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
+    has_own_models = any(map(keeps_own_models, runs))
+    if has_own_models:
+        runs = with_scores_by_model(runs)
     runs, renamed = _alias_client_metrics(runs)
     groups, setting_names, hidden_settings = _group_runs(runs, labels)
     requested = dict(map(split_mode_suffix, metrics or ()))
@@ -237,6 +272,7 @@ def compare(
         other_names=other_names,
         target=resolved_target,
         chosen=bool(requested),
+        has_own_models=has_own_models and not requested,
     )
 
 

@@ -1,4 +1,4 @@
-"""Curves against rounds, bytes or seconds, and the cost of reaching a target value."""
+"""Curves against rounds, bytes, seconds or trained samples, and the cost of reaching a target value."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import NamedTuple
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.recorded_run import Curve, RecordedRun
 
-AXES = ROUNDS, BYTES, SECONDS = "rounds", "bytes", "seconds"
+AXES = ROUNDS, BYTES, SECONDS, SAMPLES = "rounds", "bytes", "seconds", "samples"
 
 
 class Target(NamedTuple):
@@ -36,7 +36,7 @@ class CostToTarget(NamedTuple):
 
 
 def cumulative_cost(run: RecordedRun, axis: str) -> Curve:
-    """Return a run's cumulative "bytes" or "seconds" (the `axis`) by step, or {} if they are unknown."""
+    """Return a run's total "bytes", "seconds" or "samples" (the `axis`) by step, or {} if unknown."""
     totals = run.curves.get(f"total_{axis}")
     if totals:
         return totals

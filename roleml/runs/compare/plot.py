@@ -18,7 +18,7 @@ from matplotlib.ticker import EngFormatter, LogLocator, MaxNLocator, NullFormatt
 
 from roleml.library.rounds.metrics import CLIENTS, part_of, plain_name
 from roleml.runs.compare.comparison import Comparison, Group, Value
-from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, cumulative_cost
+from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SAMPLES, SECONDS, cumulative_cost
 from roleml.runs.plot_style import GRID, INK
 from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
@@ -43,7 +43,7 @@ _STYLE: Any = {"text.parse_math": False, "pdf.fonttype": 42, "ps.fonttype": 42, 
 def plot(comparison: Comparison, file: Path, x: Sequence[str] = ()) -> Figure:
     """Plot the curves of compared runs, save the figure to a file, and return it.
 
-    `x` names the x-axes: "rounds", "bytes" or "seconds". The file's suffix is the format, and an unknown one
+    `x` names the x-axes, each of which is in `AXES`. The file's suffix is the format, and an unknown one
     raises ValueError.
     """
     figure = figure_of(comparison, x)
@@ -63,7 +63,7 @@ def figure_of(comparison: Comparison, x: Sequence[str] = ()) -> Figure:
         CommandError: an axis is unknown, or no run has a curve along it.
     """
     groups = comparison.groups
-    metrics = comparison.curves or comparison.metrics
+    metrics = comparison.by_model(comparison.curves or comparison.metrics)
     x_axes = list(dict.fromkeys(x)) or _default_x_axes(groups)
     for axis in x_axes:
         if axis not in AXES:
@@ -164,7 +164,7 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
             _draw_curve(axes, curve, line_position, group.label, style)
             ends.append(max(curve))
     target = comparison.target
-    if target is not None and target.metric == metric:
+    if target is not None and metric in comparison.by_model([target.metric]):
         axes.axhline(target.value, color=INK, linewidth=0.6, zorder=1)
         # Curves end on the good side of a target that they reach, so the other side has room.
         side, offset = ("top", -2) if target.mode == "max" else ("bottom", 2)
@@ -176,7 +176,12 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
         axes.annotate("target", (1, target.value), fontsize=8, ha="right", va=side, **place)  # type: ignore[arg-type]  # mixed values
     in_rounds = all(run.in_rounds for group in groups for run in group.runs)
     time = f"{_time_label_prefix(groups)}training time ({unit.symbol})"
-    names = {ROUNDS: "round" if in_rounds else "step", BYTES: "bytes sent", SECONDS: time}
+    names = {
+        ROUNDS: "round" if in_rounds else "step",
+        BYTES: "bytes sent",
+        SECONDS: time,
+        SAMPLES: "samples trained",
+    }
     axes.set(xlabel=names[axis], ylabel=_metric_in_words(comparison.title(metric)))
     unknown = [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]
     if unknown:
@@ -187,6 +192,8 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
         axes.xaxis.set_major_locator(LogLocator(numticks=5))
         axes.xaxis.set_major_formatter("{x:g}")
         axes.xaxis.set_minor_formatter(NullFormatter())
+    if axis == SAMPLES:
+        axes.xaxis.set_major_formatter(EngFormatter(sep=""))
     if axis == BYTES:
         axes.xaxis.set_major_formatter(EngFormatter("B"))
         if not ends:

@@ -18,7 +18,7 @@ from roleml.library.recorder.entries import (
     leading_role,
 )
 from roleml.library.recorder.record import gaps_of
-from roleml.library.rounds.metrics import MODES, Mode, mode_of
+from roleml.library.rounds.metrics import MODES, OWN, Mode, for_model, mode_of
 from roleml.library.rounds.stopping import Goal
 from roleml.runs.compat import LossUnit
 from roleml.runs.finding import find_folder, runs_in
@@ -278,6 +278,8 @@ class Curves:
         shown = [
             name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)
         ]
+        # the curves of the clients' own models rank no runs, and have no column of their own
+        shown = [name for name in shown if is_test(name) or not _is_own_curve(name, main)]
         return curves, sorted(shown, key=lambda name: (not name.startswith("test_"), not is_test(name)))
 
 
@@ -311,6 +313,11 @@ def _configured_goals(config: Any) -> Iterator[Goal]:
     if isinstance(config, list):
         for child in config:
             yield from _configured_goals(child)
+
+
+def _is_own_curve(name: str, names: Iterable[str]) -> bool:
+    """Return True if a metric repeats one of `names` for the own models, as `val_own_loss` does."""
+    return any(name == for_model(other, OWN) for other in names)
 
 
 def _is_detail(name: str, names: Iterable[str]) -> bool:

@@ -73,7 +73,7 @@ class ComparisonTable:
     def plot(self, file: str | os.PathLike[str] | None = None, x: str | Sequence[str] = ()) -> Figure:
         """Return the curves as a figure of matplotlib, and save it if there is a `file`: png, pdf or svg.
 
-        `x` is `rounds`, `bytes` or `seconds`, or a list of them.
+        `x` is `rounds`, `bytes`, `seconds` or `samples`, or a list of them.
         """
         from roleml.runs.compare.plot import figure_of, plot  # needs the extra `plot`
 
@@ -265,12 +265,17 @@ def _result_columns(comparison: Comparison, last: int) -> Iterator[_Column]:
     Final values are means of each run's `last` steps.
     """
     groups = comparison.groups
+    shown = [name for name in comparison.metrics if not _is_redundant(comparison, name, last)]
+    if comparison.has_own_models:
+        for name in comparison.by_model(shown):
+            for column in _metric_columns(comparison, name, last):
+                # the stored metrics keep their places in a CSV file
+                exact = {} if name in comparison.metrics else column.exact
+                yield _Column(column.name, column.cells, exact)
+        shown = []
     for name in comparison.metrics:
-        hidden = not comparison.chosen and (
-            _duplicates_server_metric(comparison, name, last) or _is_mostly_missing(comparison, name)
-        )
         for column in _metric_columns(comparison, name, last):
-            yield column._replace(cells=()) if hidden else column
+            yield column if name in shown else column._replace(cells=())
     if comparison.target is not None:
         yield from _target_columns(comparison, comparison.target)
     elif not comparison.chosen:
@@ -279,6 +284,13 @@ def _result_columns(comparison: Comparison, last: int) -> Iterator[_Column]:
             values = [group.final(name) for group in groups]
             if any(values):
                 yield _cost_column(comparison, name, axis, values)
+
+
+def _is_redundant(comparison: Comparison, metric: str, last: int) -> bool:
+    """Return True if only the CSV file needs a metric, which repeats another one, or which few rows have."""
+    if comparison.chosen:
+        return False
+    return _duplicates_server_metric(comparison, metric, last) or _is_mostly_missing(comparison, metric)
 
 
 def _is_mostly_missing(comparison: Comparison, metric: str) -> bool:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
 
 from roleml.runs.natural_order import in_order, natural
+from roleml.runs.pages.charts import Curve, Points
 from roleml.shared.intervals import ENDS
 
 __all__ = [
@@ -30,41 +31,6 @@ MOST_POINTS = 400
 MOST_DRAWN = 1e290
 #: The ends of the names with which a coordinator describes the spread of a metric over its clients.
 _DETAILS = ("q1", "median", "q3", "worst", "best", "count")
-
-#: Pairs of step and value.
-Points = Sequence[tuple[float, float]]
-
-
-@dataclass(frozen=True)
-class Curve:
-    """One metric over the steps of a run, as logged by all roles with one name, such as `trainer`."""
-
-    role: str
-    name: str
-    series: Mapping[str, Points]
-    #: the value, if it never changes
-    constant: float | None = None
-    #: the last value, if there is only one actor
-    last: float | None = None
-    #: the lower and upper edge of bands, by their meaning
-    bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
-    #: the number of values that are not drawn, such as NaN
-    left_out: int = 0
-
-    def in_units_of(self, size: float, name: str) -> Curve:
-        """Return a curve with another name, whose values are divided by `size`."""
-
-        def divided(points: Points) -> Points:
-            """Return (step, value) points with each value divided by `size`."""
-            return [(step, value / size) for step, value in points]
-
-        return replace(
-            self,
-            name=name,
-            series={label: divided(points) for label, points in self.series.items()},
-            last=None if self.last is None else self.last / size,
-            bands={label: (divided(low), divided(high)) for label, (low, high) in self.bands.items()},
-        )
 
 
 @dataclass(slots=True)

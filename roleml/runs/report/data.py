@@ -11,11 +11,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
+from roleml.runs.notes import RunNotes
 from roleml.runs.report.curves import Curve, in_order
 from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as RunMetadata
@@ -69,6 +71,7 @@ class Run:
     statistics: Statistics | None = None
     #: the real duration of a complete run with the virtual clock, or of its last continuation
     real_seconds: float | None = None
+    notes: RunNotes = field(default_factory=RunNotes)
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -106,6 +109,10 @@ class Run:
     def digest(self) -> Digest:
         """The curves, timeline and participation counts that summarise the run's logged entries."""
         return self.digested or Digester().add(self.entries)
+
+    def name_of_role(self, role: RoleInstanceID) -> str:
+        """Label a role instance with the user's name for its client, as in "north/trainer"."""
+        return f"{self.notes.name_of(role.actor_name)}/{role.instance_name}"
 
     def curves(self) -> list[Curve]:
         """Return a curve for each role name and each metric that such a role has logged more than once."""
@@ -189,6 +196,7 @@ class Reader:
                 # run.json leaves a long result out
                 Statistics.of(outcome.get("result") or (description and description.result), folder),
                 outcome.get("real_seconds"),
+                RunNotes.read(folder),
             )
 
     def _reset(self, run_id: object) -> None:

@@ -12,6 +12,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, Entry
 from roleml.library.recorder.progress import Progress, Tracker
 from roleml.runs.report.curves import Curve, Values, natural, with_bands
+from roleml.runs.worst_clients import WorstClients
 
 #: The maximum number of bars in a timeline.
 MOST_BARS = 3000
@@ -68,6 +69,7 @@ class Digest:
     tested: Mapping[str, Any]
     #: the first and the last moment of any work; empty without entries
     times: Sequence[float]
+    worst_clients: WorstClients = field(default_factory=WorstClients, compare=False)
 
 
 @dataclass
@@ -120,6 +122,7 @@ class Digester:
         self._work: defaultdict[RoleInstanceID, _Participation] = defaultdict(_Participation)
         self._tracker = Tracker()
         self._tested: Entry | None = None
+        self._worst_clients = WorstClients()
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -139,6 +142,7 @@ class Digester:
         seconds = entry.seconds
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
+        self._worst_clients.add(entry.step, entry.values)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
             return
@@ -184,4 +188,5 @@ class Digester:
             frozenset(self._values.get(role, ())),
             self._tested.values if self._tested else {},
             (self._began, self._ended) if self._began <= self._ended else (),
+            self._worst_clients,
         )

@@ -14,8 +14,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from roleml.runs.pages.frame import POLICY
 from roleml.runs.report.data import Reader
-from roleml.runs.report.page import POLICY, html
+from roleml.runs.report.page import html
 
 #: The time that pages have to fetch the last state, when the run has ended. Nobody waits for a closed page.
 LAST_FETCH_S = 5.0

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from html import escape, unescape
-from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from roleml.library.recorder.entries import OF_THE_WORK, TOTAL_SECONDS
+from roleml.library.recorder.entries import OF_THE_WORK, TOTALS
 from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import PAGE
 from roleml.runs.log_times import log_time
-from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, curve, log_button, number, table, text, timeline
+from roleml.runs.pages.charts import curve, number, table, text
+from roleml.runs.pages.frame import POLICY, html_document, live_part
+from roleml.runs.report.architecture import architecture_html
+from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
 from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
@@ -36,16 +36,6 @@ MOST_ACTORS = 200
 #: The maximum number of lines of all logs together, and of one of them.
 MOST_LINES = 6000
 LONGEST_LOG = 500
-
-HERE = files("roleml.runs.report")
-STYLE = HERE.joinpath("page.css").read_text(encoding="utf-8")
-SCRIPT = HERE.joinpath("page.js").read_text(encoding="utf-8")
-#: The rights of this page in a browser: to run this script, and to fetch the page again. Nothing is loaded
-#: from elsewhere, whatever text an actor has logged.
-POLICY = (
-    "default-src 'none'; style-src 'unsafe-inline'; connect-src 'self'; base-uri 'none'; form-action 'self'; "
-    f"script-src 'sha256-{base64.b64encode(hashlib.sha256(SCRIPT.encode()).digest()).decode()}'"
-)
 
 
 def write(folder: Path, file: Path | None = None) -> Path:
@@ -73,6 +63,7 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
     """
     if not run.drawn:
         run.drawn.update(
+            architecture=_section("Architecture", architecture_html(run.links(), run.notes.name_of)),
             roles=_section("Calls and events between roles", _roles_html(run)),
             traffic=_section("Traffic between actors", _traffic_html(run)),
             actors=_section("Actors", _actors_html(run)),
@@ -84,25 +75,15 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "statistics": _section("Statistics", statistics_html(run.statistics.study) if run.statistics else ""),
         "baselines": _section("Alone or together", _baselines_html(run)),
         "curves": _section("Curves", _curves_html(run, result.step)),
-        "classes": _section("Classes", by_class(result)),
+        "classes": _section("Classes", by_class(result, run.notes)),
         "timeline": _section("Timeline", _timeline_html(run)),
         "participation": _section("Participation", _participation_html(run)),
         **run.drawn,
         "configuration": _section("Configuration and versions", _configuration_html(run)),
     }
-    sections = [f'<section class="part" id="{name}">{body}</section>\n' for name, body in parts.items()]
+    sections = [live_part(name, body) for name, body in parts.items()]
     logs = _log_panels(run, map(unescape, re.findall('popovertarget="log-([^"]*)', "".join(sections))))
-    title = text(run.folder.absolute().name)
-    state = ""
-    if live is not None:
-        state = f' data-live="{live}"'
-    return (
-        f'<!doctype html>\n<html lang="en"><head><meta charset="utf-8"><title>{title}</title>'
-        '<meta name="viewport" content="width=device-width">'
-        f'<meta http-equiv="Content-Security-Policy" content="{POLICY}"><style>{STYLE}</style></head>\n'
-        f"<body{state}><main>\n{''.join(sections)}{''.join(logs)}</main>"
-        f"<script>{SCRIPT}</script></body></html>\n"
-    )
+    return html_document(run.folder.absolute().name, "".join([*sections, *logs]), live=live)
 
 
 def _section(title: str, body: str) -> str:
@@ -130,7 +111,7 @@ def _curves_html(run: Run, chosen: int | None) -> str:
 
     Metrics that are constant or never finite only get a note.
     """
-    curves = run.curves()
+    curves = [metric for metric in run.curves() if metric.name not in TOTALS]
     constant = {
         f"{metric.role} {metric.name}": metric.constant for metric in curves if metric.constant is not None
     }
@@ -139,7 +120,7 @@ def _curves_html(run: Run, chosen: int | None) -> str:
         key=lambda metric: (metric.name in OF_THE_WORK, metric.role != run.digest.role),
     )
     charts = "".join(
-        curve(_with_time_unit(run, metric), chosen if metric.role == run.digest.role else None)
+        curve(_with_client_names(run, metric), chosen if metric.role == run.digest.role else None)
         for metric in ordered[:MOST_CURVES]
     )
     notes = [f"{text(name)} was always {number(value)}." for name, value in constant.items()]
@@ -157,12 +138,9 @@ def _curves_html(run: Run, chosen: int | None) -> str:
     return ""
 
 
-def _with_time_unit(run: Run, data: Curve) -> Curve:
-    """Convert the curve of total simulated seconds to a unit such as hours. Return others unchanged."""
-    if not run.is_virtual or data.name != TOTAL_SECONDS:
-        return data
-    unit = unit_for(max((value for points in data.series.values() for _, value in points), default=0))
-    return data.in_units_of(unit.seconds, f"total simulated {unit.plural}")
+def _with_client_names(run: Run, metric: Curve) -> Curve:
+    """Return a curve whose lines have the user's names for the clients, instead of those of their actors."""
+    return replace(metric, series={run.notes.name_of(actor): line for actor, line in metric.series.items()})
 
 
 def _timeline_html(run: Run) -> str:
@@ -213,7 +191,7 @@ def _participation_html(run: Run) -> str:
         if share.missing:
             missing = f'<span class="bad">{share.missing}</span>'
         row = [
-            log_button(share.source.actor_name, str(share.source)),
+            log_button(share.source.actor_name, run.name_of_role(share.source)),
             str(share.times),
             f"{share.mean_s / mean_unit.seconds:.3f}",
             f"{share.longest_s / mean_unit.seconds:.3f}",
@@ -240,7 +218,7 @@ def _participation_html(run: Run) -> str:
 def _roles_html(run: Run) -> str:
     """Render a card for each group of similar actors, with the calls and subscriptions of its roles."""
     topology = Topology.live({name: run.actors[name] for name in in_order(run.actors)})
-    labels = {group.key: group.label for group in topology.groups}
+    labels = {group.key: Group(list(map(run.notes.name_of, group.names))).label for group in topology.groups}
 
     def line(edge: Edge, group_key: str) -> str:
         """Render a call or a subscription as a list item on the card of the actor group `group_key`."""
@@ -265,7 +243,7 @@ def _roles_html(run: Run) -> str:
             if role:
                 head = f"<li><b>{escape(role)}</b> {escape(cls)}</li>"
             lists.append(f"<ul>{head}{''.join(line(edge, group.key) for edge in edges)}</ul>")
-        cards.append(f"<div><h3>{escape(group.label)}</h3>{''.join(lists)}</div>")
+        cards.append(f"<div><h3>{text(labels[group.key])}</h3>{''.join(lists)}</div>")
     if not cards:
         return ""
     return f'<div class="roles">{"".join(cards)}</div>'
@@ -298,8 +276,8 @@ def _traffic_html(run: Run) -> str:
     largest = links[0].nbytes
     rows = [
         [
-            escape(link.source),
-            escape(link.target),
+            text(run.notes.name_of(link.source)),
+            text(run.notes.name_of(link.target)),
             size(link.nbytes),
             f'<div class="share" style="width:{100 * link.nbytes / largest:.1f}%"></div>',
         ]
@@ -330,7 +308,7 @@ def _actors_html(run: Run) -> str:
             last = f"{failure['where']}: {failure['type']}: {failure['text']}"
         rows.append(
             [
-                log_button(name),
+                log_button(name, _with_both_names(run, name)),
                 escape(", ".join(roles)),
                 escape(f"{report['host']}, {report['pid']}"),
                 ago(report["up_s"]),
@@ -348,6 +326,14 @@ def _actors_html(run: Run) -> str:
     if not rows:
         return ""
     return table(heads, rows, numbers={4, 5}, texts={6}) + note
+
+
+def _with_both_names(run: Run, actor: str) -> str:
+    """Label an actor as "north (client1)" if the user has another name for it, since logs use the latter."""
+    name = run.notes.name_of(actor)
+    if name == actor:
+        return actor
+    return f"{name} ({actor})"
 
 
 def _importance(report: Mapping[str, Any]) -> tuple[bool, int]:
@@ -398,7 +384,8 @@ def _log_panels(run: Run, actors: Iterable[str]) -> Iterator[str]:
         if shown and run.is_virtual:
             note = f"Times are simulated. {note}"
         yield (
-            f'<div class="part" popover id="log-{escape(name)}"><header><h2>{escape(name)}</h2>'
+            f'<div class="part" popover id="log-{escape(name)}"><header>'
+            f"<h2>{text(_with_both_names(run, name))}</h2>"
             f'<button class="close" popovertarget="log-{escape(name)}" aria-label="close">×</button></header>'
             f'<p class="faint">{note}</p><ol class="log">{shown}</ol></div>\n'
         )

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
-from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN
+from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, WORST_CLIENTS
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
 from roleml.runs.options import OPTIONS
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
@@ -99,7 +99,7 @@ def _group_by_dataset(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str
         caption: {} for caption in (*captions.values(), *_OTHER_CAPTIONS.values())
     }
     for name, value in values.items():
-        if name not in (*OF_THE_WORK, CHOSEN_STEP):
+        if name not in (*OF_THE_WORK, CHOSEN_STEP, WORST_CLIENTS):
             longest = max(filter(name.startswith, captions), key=len)
             groups[_OTHER_CAPTIONS.get(name, captions[longest])][name] = value
     for split in ("test_", "val_", ""):
@@ -132,7 +132,11 @@ def _captions_by_prefix(run: Run, values: Mapping[str, Any]) -> dict[str, str]:
         captions = {prefix: text.replace("the server's", "all") for prefix, text in captions.items()}
         if any(name.startswith(f"test_{MEAN_MODEL}") for name in values):
             captions = {prefix: f"mean over the own models, {text}" for prefix, text in captions.items()}
-        captions[f"test_{OWN}"] = "mean over the own models, on test data"
+        elif any(plain_name(name).startswith(OWN) for name in values):
+            captions = {prefix: f"the mean model, {text}" for prefix, text in captions.items()}
+        captions[f"val_{OWN}"] = "mean over the own models, on validation data"
+        own = dict.fromkeys((f"test_{OWN}", OWN), "mean over the own models, on test data")
+        captions = own | captions
         captions[f"test_{MEAN_MODEL}"] = "the model that predicts (their averaged weights), on all test data"
     return captions
 

@@ -9,9 +9,10 @@ from typing import Any
 
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.record import NOT_WHOLE
-from roleml.library.rounds.metrics import MEAN_MODEL
+from roleml.library.rounds.metrics import CLIENTS, MEAN_MODEL
+from roleml.runs.notes import STORED_LABELS, RunNotes
+from roleml.runs.pages.charts import lines, number, table, text
 from roleml.runs.privacy import guarantee_in
-from roleml.runs.report.charts import lines, number, table, text
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Run
 from roleml.runs.report.result import Result
@@ -22,6 +23,7 @@ from roleml.shared.units import counted, duration, size
 MOST_TILES = 8
 MOST_CLASSES = 50
 OPEN_WARNINGS = 2
+OPEN_DATA_WARNINGS = 20
 MOST_WARNINGS = 100
 
 
@@ -63,7 +65,18 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         parts.append(_alarm("The run was interrupted", reason))
     if run.gaps:
         parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
-    return "".join([*parts, _result_html(result), _privacy_html(run), _warnings_html(run)])
+    worst_actors = run.digest.worst_clients.at(result.step)
+    worst_clients = {metric: run.notes.name_of(actor) for metric, actor in worst_actors.items()}
+    notes = _with_data_warnings(run)
+    return "".join(
+        [
+            *parts,
+            _result_html(result, worst_clients),
+            _privacy_html(run),
+            _notes_html(notes),
+            _warnings_html(run, notes),
+        ]
+    )
 
 
 def _start_time_text(run: Run) -> str:
@@ -107,11 +120,11 @@ def _alarm(title: str, reason: str) -> str:
     return f'<div class="alarm"><h2>{title}</h2><pre>{lines(reason)}</pre></div>'
 
 
-def _result_html(result: Result) -> str:
+def _result_html(result: Result, worst_clients: Mapping[str, str]) -> str:
     """Render the headline metrics of a run as groups of tiles, or "" if there are none."""
     groups = []
     for caption, values in result.groups.items():
-        tiles = list(_tiles(values))[:MOST_TILES]
+        tiles = list(_tiles(values, worst_clients))[:MOST_TILES]
         if tiles:
             groups.append(f'<div><h3>{text(caption)}</h3><ul class="facts">{"".join(tiles)}</ul></div>')
     note = ""
@@ -122,13 +135,19 @@ def _result_html(result: Result) -> str:
     return f'<h2>{text(result.title)}</h2><div class="result">{"".join(groups)}</div>{note}'
 
 
-def _tiles(values: Mapping[str, Any]) -> Iterable[str]:
-    """Yield an HTML tile for each numeric metric, with its confidence interval and worst client, if known."""
+def _tiles(values: Mapping[str, Any], worst_clients: Mapping[str, str]) -> Iterable[str]:
+    """Yield an HTML tile for each numeric metric, with its confidence interval and worst client, if known.
+
+    `worst_clients` has the name of that client by metric.
+    """
     for name, value in values.items():
         if _format_metric(value) and not is_detail(name, values):
             worst = _format_metric(values.get(f"{name}.worst"))
             count = _format_metric(values.get(f"{name}.count"))
             spread = ""
+            worst_client = worst_clients.get(name) or worst_clients.get(CLIENTS + name)
+            if worst and worst_client:
+                worst += f" ({text(worst_client)})"
             if worst:
                 spread = f"<small>worst of {count or 'all'}: {worst}</small>"
             ends = [_format_metric(values.get(name + end)) for end in ENDS]
@@ -147,17 +166,37 @@ def _format_metric(value: Any) -> str:
     return str(value)
 
 
-def _warnings_html(run: Run) -> str:
-    """Render a run's warnings, with all but the first few folded away.
+def _with_data_warnings(run: Run) -> RunNotes:
+    """Return a run's notes, with the warnings that actors have logged about their data, such as leaks."""
+    known = {note for _, note in run.notes.lines}
+    logged = [line.text for line in run.logs if line.is_warning and line.logger == "roleml.data"]
+    new = [("warning", warning) for warning in dict.fromkeys(logged) if warning not in known]
+    return run.notes.with_lines(new[:OPEN_DATA_WARNINGS])
+
+
+def _notes_html(notes: RunNotes) -> str:
+    """Render the baseline, the notes and the warnings that belong beside the scores, or "" without any."""
+    items = []
+    for label in STORED_LABELS:
+        css_class = "caution" if label in ("note", "warning") else ""
+        items += [f'<dt class="{css_class}">{label}</dt><dd>{text(note)}</dd>' for note in notes.texts(label)]
+    if not items:
+        return ""
+    return f'<dl class="notes">{"".join(items)}</dl>'
+
+
+def _warnings_html(run: Run, notes: RunNotes) -> str:
+    """Render a run's warnings that are not among its `notes`, with all but the first few folded away.
 
     Their versions in the log are preferred, since those have the place of an error.
     """
     logged = list(dict.fromkeys(line.text for line in run.logs if line.is_warning))[:MOST_WARNINGS]
     others = [warning for warning in run.warnings if not any(line.startswith(warning) for line in logged)]
+    known = {note for _, note in notes.lines}
     paragraphs = [
         f'<p class="bad">{lines(warning)}</p>'
         for warning in (*others, *logged)
-        if not warning.startswith(NOT_WHOLE)
+        if not warning.startswith(NOT_WHOLE) and warning not in known
     ]
     visible = 0 if run.state == "failed" else OPEN_WARNINGS  # they would repeat the failure
     folded = paragraphs[visible:]
@@ -167,18 +206,24 @@ def _warnings_html(run: Run) -> str:
     return "".join(paragraphs)
 
 
-def by_class(result: Result) -> str:
-    """Render the confusion matrices and per-class scores of a result as HTML, or "" if it has none."""
+def by_class(result: Result, notes: RunNotes | None = None) -> str:
+    """Render the confusion matrices and per-class scores of a result as HTML, or "" if it has none.
+
+    `notes` has the names of the classes. Without it, they are numbered from 0.
+    """
+    notes = notes or RunNotes()
     parts = []
     for caption, values in result.groups.items():
         for name, value in values.items():
             if name.endswith("confusion") and isinstance(value, list) and _is_matrix(value):
-                parts.append(f"<div><h3>confusion matrix {text(caption)}</h3>{_confusion_html(value)}</div>")
+                shown = _confusion_html(value, notes)
+                parts.append(f"<div><h3>confusion matrix {text(caption)}</h3>{shown}</div>")
             elif (
                 name.endswith("per_class") and isinstance(value, Mapping) and _is_matrix(list(value.values()))
             ):
                 rows = [
-                    [str(i), *map(number, row)] for i, row in enumerate(zip(*value.values(), strict=True))
+                    [text(notes.class_name(i)), *map(number, row)]
+                    for i, row in enumerate(zip(*value.values(), strict=True))
                 ]
                 shown = table(["class", *map(text, value)], rows[:MOST_CLASSES]) + _omitted_classes_note(
                     len(rows)
@@ -195,7 +240,7 @@ def _is_matrix(rows: Sequence[Any]) -> bool:
     return numbers and len({len(row) for row in rows}) == 1
 
 
-def _confusion_html(matrix: Sequence[Sequence[float]]) -> str:
+def _confusion_html(matrix: Sequence[Sequence[float]], notes: RunNotes) -> str:
     """Render a confusion matrix as a table whose cells are shaded by their fraction of the row."""
     rows = []
     for true_class, row in enumerate(matrix[:MOST_CLASSES]):
@@ -204,9 +249,10 @@ def _confusion_html(matrix: Sequence[Sequence[float]]) -> str:
             f'<span class="cell" style="--share:{count / total:.0%}">{number(count)}</span>'
             for count in row[:MOST_CLASSES]
         ]
-        rows.append([str(true_class), *cells])
+        rows.append([text(notes.class_name(true_class)), *cells])
+    predicted_classes = [text(notes.class_name(index)) for index in range(len(rows[0]) - 1)]
     return (
-        table(["", *map(str, range(len(rows[0]) - 1))], rows)
+        table(["", *predicted_classes], rows)
         + '<p class="faint">Rows are true classes, and columns are predicted ones.</p>'
         + _omitted_classes_note(len(matrix))
     )

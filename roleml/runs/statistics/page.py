@@ -7,6 +7,8 @@ from html import escape
 from pathlib import Path
 from typing import Any
 
+from roleml.runs.pages.charts import Bar, histogram, tiles
+from roleml.runs.pages.frame import html_document
 from roleml.runs.statistics.text import cells, findings, labels, notes, shown
 
 HERE = Path(__file__).parent
@@ -19,15 +21,7 @@ Column = Mapping[str, Any]
 
 def page(study: Mapping[str, Any]) -> str:
     """Render federated statistics, the content of `statistics.json`, as an HTML page without scripts."""
-    style = (HERE.parent / "report" / "page.css").read_text(encoding="utf-8")
-    return f"""<!doctype html>
-<html lang="en"><head><meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>Statistics</title><style>{style}</style></head><body>
-<h1>Statistics</h1>
-{body(study)}
-</body></html>
-"""
+    return html_document("Statistics", f"<h1>Statistics</h1>\n{body(study)}", has_script=False)
 
 
 def body(study: Mapping[str, Any]) -> str:
@@ -53,7 +47,7 @@ def body(study: Mapping[str, Any]) -> str:
         "least count": study["min_count"],
     }
     return f"""<style>{(HERE / "page.css").read_text(encoding="utf-8")}</style>
-<ul class="facts">{_wrap_each("li", (f"<b>{shown(value)}</b>{name}" for name, value in facts.items()))}</ul>
+{tiles({name: shown(value) for name, value in facts.items()})}
 <p class="faint">{escape(" ".join(notes(study)))} Hatched bars are hidden, and have equal heights.</p>
 <h2>Who differs</h2><ul class="findings">{_wrap_each("li", differences or [placeholder])}</ul>
 {"".join(_column_section(index, *each) for index, each in enumerate(columns.items()))}"""
@@ -162,13 +156,10 @@ def _histogram_html(column: Column, figures: Mapping[str, Any], bins: Sequence[i
         share = _bin_fraction(figures, index)
         if count is None:
             text = "hidden"
-            css_class = "hatched"
         else:
             text = f"{count:,} rows, {share:.1%}"
-            css_class = ""
-        bar = f'<i class="{css_class}" style="height:{share / tallest:.1%}"></i>'
         number = ""
         if column["kind"] == "category":
             number = shown(count)
-        bars.append(f'<span title="{escape(names[index])}: {text}">{bar}{number}</span>')
-    return f'<div class="bars">{"".join(bars)}</div>'
+        bars.append(Bar(share / tallest, f"{names[index]}: {text}", number, is_hatched=count is None))
+    return histogram(bars)

@@ -1,4 +1,4 @@
-"""The lines of a summary that follow from a run's result alone, for data that are not on this machine."""
+"""The lines of a summary with a run's scores, and with those of the trivial baseline."""
 
 from __future__ import annotations
 
@@ -6,14 +6,42 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from roleml.federated.overview import Line, format_number, format_scores
-from roleml.library.data.baseline import rare_shares
+from roleml.library.data.baseline import baseline_of, rare_shares
+from roleml.library.data.data import Data
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN
 from roleml.library.testing.sums import one_against_rest
+from roleml.runs.notes import Line
+from roleml.runs.privacy import MODEL_EPSILON
 from roleml.shared.intervals import ENDS
 from roleml.shared.units import counted
 
 #: the number of clients that get a line of their own
 _MOST_CLIENTS = 10
+
+
+def format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
+    """Format the scores whose names begin with a prefix, without it: "accuracy 0.950, loss 0.120".
+
+    Details such as `accuracy.worst`, the privacy budget and the metrics of clients' own models are left out.
+    """
+    texts = []
+    for full_name, value in metrics.items():
+        if not full_name.startswith(prefix) or not isinstance(value, float):
+            continue
+        name = full_name.removeprefix(prefix)
+        has_own_line = name in ("epsilon", MODEL_EPSILON, DISTANCE) or name.startswith((OWN, MEAN_MODEL))
+        if "." not in name and not has_own_line:
+            texts.append(f"{name} {format_number(value)}")
+    return ", ".join(texts)
+
+
+def format_number(value: float) -> str:
+    """Format a score with a precision that suits its size: "12,345", "0.950" or "0.00123"."""
+    if abs(value) >= 1000:
+        return f"{value:,.0f}"
+    if abs(value) >= 0.01:
+        return f"{value:.3f}"
+    return f"{value:.3g}"
 
 
 def format_with_intervals(result: Mapping[str, Any], prefix: str, shown_prefix: str = "") -> str:
@@ -48,6 +76,21 @@ def lines_of_test(result: Mapping[str, Any], shown_prefix: str = "") -> Iterator
             yield name, f"{format_with_intervals(scores, '')} on {scores['samples']:,} samples"
 
 
+def baseline_of_data(data: Data, split: str) -> Iterator[Line]:
+    """Yield the scores on the "test" or "validation" split of the best constant for the training data."""
+    baseline = baseline_of(data, split)
+    if baseline:
+        yield "baseline", f"{format_scores(baseline.scores, '')} by always predicting {baseline.answer}"
+
+
+def baseline_of_sites(result: Mapping[str, Any], classes: Sequence[str]) -> Iterator[Line]:
+    """Yield the `baseline_lines` for the most telling scores in the result of a run on real sites."""
+    for prefix in (f"{CLIENTS}test_", "test_", f"{CLIENTS}val_", "val_", CLIENTS, ""):
+        if format_scores(result, prefix):
+            yield from baseline_lines(result, prefix, result.get("classes") or classes)
+            return
+
+
 def baseline_lines(result: Mapping[str, Any], prefix: str, classes: Sequence[str]) -> Iterator[Line]:
     """Yield the scores of a constant prediction, and those of up to three rare classes.
 
@@ -55,7 +98,7 @@ def baseline_lines(result: Mapping[str, Any], prefix: str, classes: Sequence[str
     constant is the best one for the tested samples, since the clients do not count their other labels.
     """
     confusion = result.get(f"{prefix}confusion")
-    if not confusion:
+    if not confusion or not isinstance(confusion, list):
         rmse = result.get(f"{prefix}rmse")
         r2 = result.get(f"{prefix}r2")
         if isinstance(rmse, float) and isinstance(r2, float) and r2 < 1:

@@ -1,0 +1,80 @@
+"""Comparable scores for runs in which the clients keep their own models.
+
+The stored `test_accuracy` is that of the mean of all models in gossip, although no peer has that model. In
+`local`, it is that of the clients' own models. So a comparison derives two metrics with one meaning each:
+`test_own_accuracy` and `test_mean_model_accuracy`. With a server, both are the score of the common model.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, for_model, plain_name
+from roleml.runs.compare.recorded_run import RecordedRun
+from roleml.runs.settings import settings
+from roleml.shared.collections.nested import value_at
+from roleml.shared.intervals import ENDS
+
+#: the algorithms with which the clients' tests are those of their personal models
+_PERSONAL_ALGORITHMS = ("ditto", "fedbn")
+
+
+def names_model(metric: str) -> bool:
+    """Return True if a metric's name tells whose model it scores, as `test_own_loss` does."""
+    return plain_name(metric).startswith((OWN, MEAN_MODEL))
+
+
+def is_score(metric: str) -> bool:
+    """Return True for a metric that scores a model without naming it, unlike `epsilon`."""
+    name = plain_name(metric)
+    is_other = name in (DISTANCE, "clip_norm") or "epsilon" in name or name.startswith("train_")
+    return not (is_other or names_model(metric) or "." in name)
+
+
+def with_scores_by_model(runs: Sequence[RecordedRun]) -> list[RecordedRun]:
+    """Give each run the curves of its own models and of its mean model, as far as it has measured them."""
+    completed = []
+    for run in runs:
+        curves = dict(run.curves)
+        for metric in sorted(filter(is_score, run.main), key=lambda name: name.startswith(CLIENTS)):
+            for model in _models_scored_by(run, metric):
+                derived = for_model(metric, model)
+                if derived in curves:
+                    continue
+                for suffix in ("", *ENDS):
+                    if metric + suffix in run.curves:
+                        curves[derived + suffix] = run.curves[metric + suffix]
+                curves[f"{run.role}.{derived}"] = run.curves[metric]
+        completed.append(replace(run, curves=curves))
+    return completed
+
+
+def keeps_own_models(run: RecordedRun) -> bool:
+    """Return True if the clients of a run end with different models."""
+    return _is_observed(run) or _has_personal_algorithm(run)
+
+
+def _models_scored_by(run: RecordedRun, metric: str) -> list[str]:
+    """Return whose score one of a run's stored metrics is: `OWN`, `MEAN_MODEL`, or both with a server."""
+    if _is_observed(run):
+        has_separate_own_scores = any(plain_name(name).startswith(OWN) for name in run.curves)
+        return [MEAN_MODEL if has_separate_own_scores else OWN]
+    if _has_personal_algorithm(run):
+        return [OWN if metric.startswith(CLIENTS) else MEAN_MODEL]
+    return [OWN, MEAN_MODEL]
+
+
+def _is_observed(run: RecordedRun) -> bool:
+    """Return True if an `Observer` has recorded the run, as in gossip and `local`."""
+    return run.in_rounds and run.role == "coordinator" and DISTANCE in run.curves
+
+
+def _has_personal_algorithm(run: RecordedRun) -> bool:
+    """Return True if a run's algorithm, such as Ditto, lets each client keep a model or a part of one."""
+    for setting in settings(run.config):
+        if setting.names[-2:] == ("options", "algorithm"):
+            name = value_at(setting.value, "type") or setting.value
+            if str(name).lower() in _PERSONAL_ALGORITHMS:
+                return True
+    return False

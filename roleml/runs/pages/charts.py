@@ -1,0 +1,232 @@
+"""The charts and tables of all pages, as HTML with SVG lines.
+
+The lines stretch with the page, and the text is HTML, so that it is as readable on a phone as on a desktop.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from html import escape
+from itertools import count, takewhile
+from typing import NamedTuple
+
+from roleml.shared.printable import printable
+from roleml.shared.units import counted
+
+#: The size of a chart in its own units. The page stretches it.
+SIZE = 1000
+#: The number of colours in page.css.
+COLORS = 8
+
+
+#: Pairs of step and value.
+Points = Sequence[tuple[float, float]]
+
+
+@dataclass(frozen=True)
+class Curve:
+    """One metric over the steps of a run, as logged by all roles with one name, such as `trainer`."""
+
+    role: str
+    name: str
+    series: Mapping[str, Points]
+    #: the value, if it never changes
+    constant: float | None = None
+    #: the last value, if there is only one actor
+    last: float | None = None
+    #: the lower and upper edge of bands, by their meaning
+    bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
+    #: the number of values that are not drawn, such as NaN
+    left_out: int = 0
+
+    def in_units_of(self, size: float, name: str) -> Curve:
+        """Return a curve with another name, whose values are divided by `size`."""
+
+        def divided(points: Points) -> Points:
+            """Return (step, value) points with each value divided by `size`."""
+            return [(step, value / size) for step, value in points]
+
+        return replace(
+            self,
+            name=name,
+            series={label: divided(points) for label, points in self.series.items()},
+            last=None if self.last is None else self.last / size,
+            bands={label: (divided(low), divided(high)) for label, (low, high) in self.bands.items()},
+        )
+
+
+class Axis:
+    """A range of values with round numbers as ticks."""
+
+    def __init__(self, values: Iterable[float], tick_count: int, *, whole: bool = False) -> None:
+        """Span the range of `values` with about `tick_count` ticks. With `whole`, the ticks are integers."""
+        known = list(values)
+        self.low = min(known, default=0.0)
+        self.high = max(known, default=1.0)
+        if self.low == self.high:
+            margin = 0.5 * max(1.0, abs(self.low))
+            self.low = self.low - margin
+            self.high = self.high + margin
+        step = _round_step((self.high - self.low) / tick_count)
+        if whole:
+            step = max(1.0, step)
+        first = math.ceil(self.low / step)
+        self.ticks = list(takewhile(lambda tick: tick <= self.high, (i * step for i in count(first))))
+
+    def position(self, value: float) -> float:
+        """Return where a value lies on the axis, from 0 at its low end to 1 at its high end."""
+        return (value - self.low) / (self.high - self.low)
+
+
+def _round_step(minimum: float) -> float:
+    """Round a distance between ticks up to 1, 2 or 5 times a power of ten."""
+    power = 10.0 ** math.floor(math.log10(minimum))
+    return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= minimum * 0.999)
+
+
+def curve(data: Curve, chosen: float | None = None) -> str:
+    """Draw a metric over the steps of a run as an HTML figure, or return "" if it has no points.
+
+    A vertical line marks `chosen`, the step whose model the run has selected.
+    """
+    if not data.series:
+        return ""
+    series = data.series
+    outlines = [[*low, *reversed(high)] for low, high in data.bands.values()]
+    all_points = [point for points in (*series.values(), *outlines) for point in points]
+    steps = [step for step, _ in all_points]
+    if chosen is not None:
+        steps.append(chosen)
+    x = Axis(steps, 6, whole=True)
+    y = Axis((value for _, value in all_points), 4)
+    parts = [f'<path class="grid" d="M0 {_svg_y(y, tick)}h{SIZE}"/>' for tick in y.ticks]
+    parts += [f'<polygon class="band" points="{_svg_points(outline, x, y)}"/>' for outline in outlines]
+    css_classes = {name: f"c{i % COLORS}" for i, name in enumerate(series)}
+    ends = []
+    for name, points in series.items():
+        color = css_classes[name]
+        coordinates = _svg_points(points, x, y)
+        parts.append(f'<polyline class="line {color}" points="{coordinates}" data-name="{text(name)}"/>')
+        last_step, last_value = points[-1]
+        style = f"left:{x.position(last_step):.2%};top:{1 - y.position(last_value):.2%}"
+        ends.append(f'<i class="end {color}" style="{style}"></i>')
+    if data.last is not None and not data.bands:
+        css_classes = {}  # a single line needs no legend
+    css_classes |= dict.fromkeys(data.bands, "band")
+    if chosen is not None:
+        parts.append(f'<path class="chosen" d="M{SIZE * x.position(chosen):.1f} 0v{SIZE}"/>')
+        css_classes["chosen model"] = "chosen"
+    if data.last is None:
+        last = ""
+    else:
+        last = f"<output><small>last</small> {number(data.last)}</output>"
+    legend = "".join(
+        f'<li><i class="{css_class}"></i>{text(name)}</li>' for name, css_class in css_classes.items()
+    )
+    if data.left_out:
+        legend += f'<li class="bad">{counted(data.left_out, "value")} not finite</li>'
+    return (
+        f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
+        f'</figcaption><div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'
+        f"{stretching_svg(parts)}{''.join(ends)}{tick_labels(y, 'top')}{tick_labels(x, 'left')}</div>"
+        f'<ul class="legend">{legend}</ul></figure>'
+    )
+
+
+class Bar(NamedTuple):
+    """A bar of a histogram."""
+
+    #: from 0 to 1
+    height: float
+    tooltip: str
+    label: str = ""
+    is_hatched: bool = False
+
+
+def histogram(bars: Iterable[Bar]) -> str:
+    """Draw bars of equal width side by side, as HTML."""
+    drawn = []
+    for bar in bars:
+        css_class = "hatched" if bar.is_hatched else ""
+        shape = f'<i class="{css_class}" style="height:{bar.height:.1%}"></i>'
+        drawn.append(f'<span title="{text(bar.tooltip)}">{shape}{text(bar.label)}</span>')
+    return f'<div class="bars">{"".join(drawn)}</div>'
+
+
+def tiles(figures: Mapping[str, object]) -> str:
+    """Render figures in large print, each above its label."""
+    items = "".join(f"<li><b>{text(figure)}</b>{text(label)}</li>" for label, figure in figures.items())
+    return f'<ul class="facts">{items}</ul>'
+
+
+def number(value: float) -> str:
+    """Format a number with four significant digits, or in full from 10,000 to a billion."""
+    if 1e4 <= abs(value) < 1e9:
+        return f"{value:,.0f}"
+    return f"{value:.4g}"
+
+
+def text(value: object) -> str:
+    """Convert any value to one line of printable text, escaped for HTML."""
+    return escape(printable(str(value)))
+
+
+def lines(value: str) -> str:
+    """Escape a text for HTML, keeping its line breaks."""
+    return escape(printable(value, indent=""))
+
+
+def table(
+    heads: Sequence[str],
+    rows: Iterable[Sequence[str]],
+    numbers: frozenset[int] | set[int] | None = None,
+    texts: frozenset[int] | set[int] = frozenset(),
+) -> str:
+    """Return an HTML table from headings and cells that are HTML already.
+
+    Args:
+        numbers: the indices of the columns with numbers; by default, all but the first.
+        texts: the indices of the columns with long texts.
+    """
+    if numbers is None:
+        right: Iterable[int] = set(range(1, len(heads)))
+    else:
+        right = numbers
+    classes = {**dict.fromkeys(right, ' class="number"'), **dict.fromkeys(texts, ' class="text"')}
+
+    def row(cells: Sequence[str], tag: str) -> str:
+        """Return one HTML table row whose cells have the tag "td" or "th"."""
+        marked = [f"<{tag}{classes.get(i, '')}>{cell}</{tag}>" for i, cell in enumerate(cells)]
+        return f"<tr>{''.join(marked)}</tr>"
+
+    body = "".join(row(cells, "td") for cells in rows)
+    return f'<div class="wide"><table><thead>{row(heads, "th")}</thead><tbody>{body}</tbody></table></div>'
+
+
+def _svg_points(points: Points, x: Axis, y: Axis) -> str:
+    """Convert (step, value) points to the attribute `points` of an SVG line."""
+    return " ".join(f"{SIZE * x.position(step):.1f},{_svg_y(y, value)}" for step, value in points)
+
+
+def _svg_y(y: Axis, value: float) -> str:
+    """Return the SVG y coordinate of a value, which grows downwards."""
+    return f"{SIZE * (1 - y.position(value)):.1f}"
+
+
+def stretching_svg(parts: Iterable[str]) -> str:
+    """Wrap SVG shapes in an `<svg>` that stretches to fill its container."""
+    return f'<svg viewBox="0 0 {SIZE} {SIZE}" preserveAspectRatio="none">{"".join(parts)}</svg>'
+
+
+def tick_labels(axis: Axis, side: str, unit: str = "") -> str:
+    """Return the HTML labels of an axis's ticks.
+
+    `side` is "left" for the x axis, and "top" for the y axis.
+    """
+    places = [1 - axis.position(tick) if side == "top" else axis.position(tick) for tick in axis.ticks]
+    return "".join(
+        f'<span class="{side}" style="{side}:{100 * place:.2f}%">{number(tick)}{unit}</span>'
+        for place, tick in zip(places, axis.ticks, strict=True)
+    )
