@@ -1,5 +1,7 @@
 """The report's drawing of the actors and their traffic."""
 
+from __future__ import annotations
+
 import itertools
 import re
 
@@ -59,6 +61,11 @@ def test_a_large_graph_stays_small_and_says_what_it_shows(links):
     drawing = architecture_html(links, str)
     assert len(drawing) < 80_000
     assert "Shown:" in drawing
+
+
+def test_a_ring_is_drawn_in_its_own_order():
+    links = [(one, other, 1) for one, other in itertools.pairwise("acbeda")]
+    assert TrafficGraph(links, str).walk("abcde") == list("acbed")
 
 
 def test_a_run_without_traffic_has_no_drawing():

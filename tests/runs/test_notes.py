@@ -1,5 +1,7 @@
 """A report that can be passed on: it has the terminal's notes, and the user's names."""
 
+from __future__ import annotations
+
 import csv
 import json
 import random
@@ -49,7 +51,10 @@ def test_the_report_has_each_note_and_the_baseline_of_the_terminal(model, way, t
     if way == "python":
         federated.train(model, "leaking.csv", by="clinic", rounds=1, output="run")
     else:
-        assert main(["train", model, "leaking.csv", "--by", "clinic", "--rounds", "1", "-o", "run"]) == 0
+        assert (
+            main(["train", "leaking.csv", "--model", model, "--by", "clinic", "--rounds", "1", "-o", "run"])
+            == 0
+        )
     notes = re.findall(r"(?m)^(?:note|warning|baseline|rare class) +(.*)", capsys.readouterr().out)
     assert any("'invoice'" in note for note in notes)
     assert "accuracy 0.600 by always predicting the most common class, '1'" in notes

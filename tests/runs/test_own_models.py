@@ -1,5 +1,7 @@
 """Scores that can be compared: the clients' own models, and the number of trained samples."""
 
+from __future__ import annotations
+
 import copy
 import re
 
@@ -67,7 +69,10 @@ def test_named_metrics_and_runs_with_one_model_get_no_further_column(trained):
 
 
 def test_personal_models_are_own_models(trained, tmp_path):
-    ditto = federated.train("mlp", "digits", algorithm="ditto", output=tmp_path, **OPTIONS)
+    from torch import nn
+
+    model = nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+    ditto = federated.train(model, "digits", algorithm="ditto", output=tmp_path, **OPTIONS)
     row = runs.compare(ditto, trained["server"]).rows()[0]
     assert row["test_own_accuracy"] == ditto.result["clients.test_accuracy"]
     assert row["test_mean_model_accuracy"] == ditto.result["test_accuracy"]

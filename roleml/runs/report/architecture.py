@@ -61,6 +61,19 @@ class TrafficGraph:
                     queue.append(neighbour)
         return parents
 
+    def walk(self, actors: Sequence[str]) -> list[str]:
+        """Order some actors depth first, so that neighbours follow each other, as all do in a ring."""
+        remaining = set(actors)
+        stack = list(reversed(actors))
+        ordered = []
+        while stack:
+            actor = stack.pop()
+            if actor in remaining:
+                remaining.remove(actor)
+                ordered.append(actor)
+                stack += reversed(in_order(remaining.intersection(self.sent[actor])))
+        return ordered
+
     def root(self) -> str | None:
         """Return the actor in the middle of the graph if that is a shallow tree, or else None."""
         reached = self.parents_from(in_order(self.sent)[0])
@@ -176,18 +189,23 @@ def _draw_circle(graph: TrafficGraph) -> str:
         actors = in_order(list(nearest_first)[:MOST_ON_CIRCLE])
     radius = min(260, 90 + 8 * len(actors))
     longest_label = min(_LONGEST_LABEL, max(len(graph.name_of(actor)) for actor in actors))
-    centre = radius + 20 + 8 * longest_label
+    is_crowded = len(actors) > 20
+    centre_x = radius + 20 + 8 * longest_label
+    centre_y = centre_x if is_crowded else radius + 30
     places = {}
     nodes = []
-    for index, actor in enumerate(actors):
+    for index, actor in enumerate(graph.walk(actors)):
         angle = math.tau * (index / len(actors) - 0.25)
-        places[actor] = (round(centre + radius * math.cos(angle)), round(centre + radius * math.sin(angle)))
-        nodes.append(_node_on_circle(graph.name_of(actor), places[actor], angle, is_crowded=len(actors) > 20))
+        places[actor] = (
+            round(centre_x + radius * math.cos(angle)),
+            round(centre_y + radius * math.sin(angle)),
+        )
+        nodes.append(_node_on_circle(graph.name_of(actor), places[actor], angle, is_crowded=is_crowded))
     pairs = [(one, other) for one in actors for other in graph.sent[one] if one < other and other in places]
     if len(pairs) > MOST_EDGES:
         caption += f" Shown: the {MOST_EDGES} busiest of {len(pairs):,} edges."
         pairs = sorted(pairs, key=lambda pair: -graph.between(*pair))[:MOST_EDGES]
-    return _figure([*_chords(graph, pairs, places), *nodes], 2 * centre, 2 * centre, caption)
+    return _figure([*_chords(graph, pairs, places), *nodes], 2 * centre_x, 2 * centre_y, caption)
 
 
 def _node_on_circle(name: str, place: Point, angle: float, *, is_crowded: bool) -> str:

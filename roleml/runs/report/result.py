@@ -26,6 +26,7 @@ _CAPTION_BY_PREFIX = {
     "clients.val_": ("on the clients' validation data", ""),
     "train_": ("on the clients' training data", ""),
 }
+_OF_MEAN_MODEL = "the mean model, "
 #: the relative difference of two means of the same numbers with 32 bits
 _TOLERANCE = 1e-5
 #: the captions of numbers that are not measured on data
@@ -106,7 +107,7 @@ def _group_by_dataset(run: Run, values: Mapping[str, Any]) -> dict[str, dict[str
         server = captions[split]
         clients = captions[CLIENTS + split]
         if server != clients and _have_same_metrics(groups.get(server, {}), groups.get(clients, {})):
-            joined = f"{server}, and the same {clients}"
+            joined = f"{server}, and the same {clients.removeprefix(_OF_MEAN_MODEL)}"
             groups[server] = _with_spread(groups[server], groups.pop(clients))
             groups = {
                 joined if caption == server else caption: metrics for caption, metrics in groups.items()
@@ -133,7 +134,7 @@ def _captions_by_prefix(run: Run, values: Mapping[str, Any]) -> dict[str, str]:
         if any(name.startswith(f"test_{MEAN_MODEL}") for name in values):
             captions = {prefix: f"mean over the own models, {text}" for prefix, text in captions.items()}
         elif any(plain_name(name).startswith(OWN) for name in values):
-            captions = {prefix: f"the mean model, {text}" for prefix, text in captions.items()}
+            captions = {prefix: _OF_MEAN_MODEL + text for prefix, text in captions.items()}
         captions[f"val_{OWN}"] = "mean over the own models, on validation data"
         own = dict.fromkeys((f"test_{OWN}", OWN), "mean over the own models, on test data")
         captions = own | captions
