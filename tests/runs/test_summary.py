@@ -21,7 +21,7 @@ RUN = Run(Path("study"), [], {}, 1e9, 1e9 + 61, None)
 
 
 def result(**values: Any) -> Any:
-    return SimpleNamespace(title="Result", note="", groups={"tested": values})
+    return SimpleNamespace(step=None, title="Result", note="", groups={"tested": values})
 
 
 def words(html: str) -> str:

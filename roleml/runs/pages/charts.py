@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from html import escape
 from itertools import count, takewhile
 from typing import NamedTuple
@@ -40,21 +40,6 @@ class Curve:
     bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
     #: the number of values that are not drawn, such as NaN
     left_out: int = 0
-
-    def in_units_of(self, size: float, name: str) -> Curve:
-        """Return a curve with another name, whose values are divided by `size`."""
-
-        def divided(points: Points) -> Points:
-            """Return (step, value) points with each value divided by `size`."""
-            return [(step, value / size) for step, value in points]
-
-        return replace(
-            self,
-            name=name,
-            series={label: divided(points) for label, points in self.series.items()},
-            last=None if self.last is None else self.last / size,
-            bands={label: (divided(low), divided(high)) for label, (low, high) in self.bands.items()},
-        )
 
 
 class Axis:
