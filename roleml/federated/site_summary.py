@@ -41,8 +41,16 @@ def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
     lines += data_set_lines(run)
     if outcome.seconds:
         lines.append(("cost", f"{size(outcome.total_bytes or outcome.bytes_sent)} sent, {outcome.took}"))
-    lines += [("warning", text) for text in result_warnings(run.folder)]
+    lines += [("warning", text) for text in result_warnings(run.folder) if not _repeats_failure(text, run)]
     return as_table([*lines, *next_steps])
+
+
+def _repeats_failure(warning: str, run: Run) -> bool:
+    """Return True if a warning only repeats the error in the summary's line for a failed site."""
+    failures = run.details.get(FAILED_SITES, {})
+    return any(
+        f"{site}/" in warning and text.partition(": ")[2] in warning for site, text in failures.items()
+    )
 
 
 def _training_lines(run: Run, result: Mapping[str, Any]) -> Iterator[Line]:
@@ -80,9 +88,10 @@ def data_set_lines(run: Run) -> Iterator[Line]:
     label = "data"
     for site in sorted(set(run.details[AT_HUB]["devices"].values())):
         names = value_at(run.details, SITE_DATA_SETS, site)
-        if site in run.details.get(FAILED_SITES, ()):
-            text = f"has failed with its data for {asked!r}"
-        elif names is None:  # an earlier version, or a site that never started
+        failure = value_at(run.details, FAILED_SITES, site)
+        if names is None and failure:
+            text = f"was asked for {asked!r}"
+        elif names is None:  # an earlier version
             text = f"was asked for {asked!r}, and has not said what it used"
         else:
             descriptions = [
@@ -92,5 +101,7 @@ def data_set_lines(run: Run) -> Iterator[Line]:
         checksum = value_at(run.details, SITE_CHECKSUMS, site)
         if checksum:
             text += f" (checksum {checksum})"
+        if failure:
+            text += f", but {failure}"
         yield label, f"{site} {text}"
         label = ""

@@ -13,7 +13,7 @@ AT_HUB = "hub"
 SITE_CHECKSUMS = "data_checksums"
 #: the key for the names of the data sets that each site has read; "*" stands for its data for all runs
 SITE_DATA_SETS = "data_sets"
-#: the key for the sites that the hub lists as failed; only a downloaded run has it
+#: the key for the fate of each site that has failed or left, in words; only a downloaded run has it
 FAILED_SITES = "failed_sites"
 #: Only local runs have the first setting, and the second has an effect only at a hub.
 _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")

@@ -398,6 +398,37 @@ def test_watch_prints_each_warning_once(hub: Scripted, capsys: pytest.CaptureFix
     assert lines == ["warning of server: too few rows", "warning: other data"]
 
 
+def test_a_failed_site_is_named_in_the_summary_and_not_in_each_round(
+    hub: Scripted, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cause = "KeyError [at mine.py:2]"
+    warnings = [f"round {n} continues without west/trainer: {cause}" for n in (1, 2, 3)]
+    warnings += [f"round {n} is slow" for n in (2, 3)]
+    hub.record()
+    run = Run.read(hub.folder)
+    hosts = {name: name for name in ("north", "south", "west")}
+    run.details |= {"hub": {"devices": hosts}, "data_sets": {name: ["scans"] for name in hosts}}
+    run.details["options"] = {"model": "mlp"}
+    run.save()
+    (hub.folder / "outcome.json").write_text(json.dumps({"result": run.result, "warnings": warnings}))
+    logs = [LogLine(1.0, "server", "WARNING", "roleml", text).to_json() + "\n" for text in warnings]
+    (hub.folder / "logs.jsonl").write_text("".join(logs))
+    asked = replace(QUEUED, reason="the devices are being asked")
+    ended = replace(FINISHED, hosts=hosts, failures={"west": cause}, refusals={"south": "its owner said so"})
+    hub.states = [asked, replace(asked, present=1), replace(ended, waiting={"north": "stopping"})]
+    assert main(["watch", "7"]) == 0
+    printed = " ".join(capsys.readouterr().err.split())
+    for text in (
+        "the devices are being asked",
+        "continues without west",
+        "north used 'scans' south used 'scans', but left the run: its owner said so",
+        f"west used 'scans', but failed in every round: {cause}",
+        "round 2 is slow (also in later rounds)",
+    ):
+        assert printed.count(text) == 1, text
+    assert "not yet ended" not in printed
+
+
 def test_fetch_marks_the_best_model_of_a_stopped_run(
     hub: Scripted, capsys: pytest.CaptureFixture[str]
 ) -> None:

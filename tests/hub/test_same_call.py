@@ -11,6 +11,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,14 @@ import torch
 from safetensors.torch import load_file
 
 from roleml import federated
+from roleml.experiments.short_form.batch_format import adapt_data_to_model
+from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.sample_format import format_of_sample
 from roleml.federated import on_sites
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.reader_format import common_format
+from roleml.hub.execution.format_survey import FormatDescriber, labels_in
+from roleml.library.analytics.terms import add_terms
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
@@ -30,7 +38,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 SITES = ["north", "south", "east"]
 RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
-SAMPLE = ["segmentation_2d_with_random_flips", "tagging_padded_by_batch"]
+SAMPLE = ["tagging_padded_by_batch"]  # the other tests have a segmentation and an autoencoder
 OPTIONS: dict[str, Any] = {"rounds": 2, "validation": 0, "batch_size": 8, "lr": 0.1, "seed": 3}
 
 
@@ -110,6 +118,28 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
     assert_same_weights(simulated, real)
     assert type(real) is federated.Trained
     assert [row["round"] for row in real.metrics] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "name", tutorial_tasks.TASKS if RUNS_ALL else [*SAMPLE, "segmentation_with_a_void_label"]
+)
+def test_a_survey_finds_the_format_of_a_simulation(mine: Any, name: str) -> None:
+    options = {**OPTIONS, "reader": mine.read, **getattr(mine, f"{name}__options")}
+    options |= {part: getattr(mine, f"{name}__{part}") for part in ("model", "loss")}
+    for seed, site in enumerate(SITES):
+        Path(site).write_text(f"{name} {seed}")
+    section = experiment_of(data=SITES, **options).short["federated"]
+    simulated = format_of_sample(adapt_data_to_model(Plan(section, Path())))
+    describers = {site: FormatDescriber({**section, "source": site}) for site in SITES}
+    if "scale" in simulated.module_arguments:
+        with pytest.raises(ValueError, match="scale_target"):
+            describers["north"].compute_terms()
+        return
+    labels = labels_in(add_terms([each.compute_terms() for each in describers.values()]))
+    surveyed = common_format({site: asdict(each.public_format(labels)) for site, each in describers.items()})
+    assert (surveyed.options, surveyed.module_arguments) == (simulated.options, simulated.module_arguments)
+    for key in ("task", "classes", "shape"):
+        assert surveyed.schema[key] == simulated.schema[key]
 
 
 def test_a_model_is_trained_continued_and_tested_without_any_sample(

@@ -1,4 +1,4 @@
-"""A hub or site of a1609ed9 refuses a run with a later option, and accepts the others."""
+"""A hub or site of a1609ed9 refuses a run with a later option, and can build the roles of the others."""
 
 from __future__ import annotations
 
@@ -6,48 +6,115 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from roleml import federated
+from roleml.experiments.short_form.options import TRAINING
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.common.submission import Submission
 
 #: Its hub, its sites and the processes of its runs all begin with `unpack`.
 JUDGE = """
 import pathlib, sys
+from roleml.experiments.short_form.options import TRAINING
 from roleml.hub.messages import Assignment
 from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import Submission
+from roleml.shared.importing import as_class
 
+print(*TRAINING.fields)
 site = DeviceSettings(name="north", data={"*": "north.csv"})
 for file in sys.argv[1:]:
     try:
         submission = Submission.unpack(pathlib.Path(file).read_bytes())
-        print(refusal(site, Assignment(1, "alice", "token"), submission) or "accepted")
     except ValueError as error:
         print(repr(str(error)))
+        continue
+    for roles in submission.study.config["roles"].values():
+        for role in (each for each in roles.values() if isinstance(each, dict)):
+            as_class(role["class"])(**role.get("options", {}))
+    print(refusal(site, Assignment(1, "alice", "token"), submission) or "accepted")
 """
+OWN_ARCHITECTURE = """
+from roleml.library.architectures import Architecture, ClientNames, Coordinator
+
+class Leader(Coordinator):
+    def train_round(self, this): ...
+
+class Star(Architecture):
+    def build(self, setup):
+        return {
+            "profiles": [{"name": "server"}],
+            "roles": {
+                ClientNames.ALL: {"trainer": setup.trainer("server")},
+                "server": {"coordinator": setup.coordinator(Leader)},
+            },
+            "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
+        }
+"""
+#: runs that a1609ed9 honours
+ACCEPTED: list[dict[str, Any]] = [
+    {},
+    {"per_round": 2, "enough": 0.8, "at_least": 1, "deadline_s": 9, "wait_for_lost": False},
+    {"architecture": "hierarchy", "updates": "secure-sum", "max_seconds": 60},
+    {"architecture": "gossip", "algorithm": "median"},
+    {"architecture": "async", "per_round": 2},
+    {"architecture": "local"},
+    {"architecture": "released_star.Star", "updates": "int8"},
+]
+#: the feature that a1609ed9 names in its refusal, and a run that needs it
+REFUSED: list[tuple[str, dict[str, Any]]] = [
+    ("reader", {"reader": "pandas.read_csv"}),
+    ("weights", {"start_from": "first"}),
+    ("test_only", {"start_from": "first", "test_only": True}),
+    ("merger", {"merger": "median", "algorithm": "fedadam"}),
+    ("per_round", {"architecture": "hierarchy", "per_round": 0.5}),
+    ("per_round", {"architecture": "released_star.Star", "per_round": 2}),
+    ("enough", {"architecture": "hierarchy", "enough": 0.5}),
+    ("at_least", {"architecture": "gossip", "at_least": 1}),
+    ("deadline_s", {"architecture": "gossip", "deadline_s": 9}),
+    ("wait_for_lost", {"architecture": "async", "wait_for_lost": True}),
+]
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
+    Path("released_star.py").write_text(OWN_ARCHITECTURE)
+
+
+def packed(**options: Any) -> bytes:
+    experiment = experiment_of(model="mlp", data="t.csv", **options)
+    return Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().pack()
 
 
 @pytest.mark.slow
 @pytest.mark.extra
-def test_an_old_machine_never_ignores_a_new_option(tmp_path: Path, monkeypatch, package_of) -> None:
-    monkeypatch.chdir(tmp_path)
-    Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
-    first = federated.train("mlp", "t.csv", clients=1, rounds=1, quiet=True)
-    runs = {
-        "accepted": {},
-        "later RoleML for reader": {"reader": "pandas.read_csv"},
-        "later RoleML for weights": {"start_from": first},
-        "later RoleML for test_only": {"start_from": first, "test_only": True},
-    }
-    for answer, options in runs.items():
-        experiment = experiment_of(model="mlp", data="t.csv", **options)
-        draft = Draft(experiment.path, experiment.short, from_python=True).with_fleet({})
-        Path(answer).write_bytes(draft.submission().pack())
-    environment = {**os.environ, "PYTHONPATH": package_of("a1609ed9")}
-    printed = subprocess.check_output([sys.executable, "-c", JUDGE, *runs], env=environment, text=True)
-    for answer, line in zip(runs, printed.splitlines(), strict=True):
-        assert answer in line
+def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
+    federated.train("mlp", "t.csv", clients=1, rounds=1, output="first", quiet=True)
+    runs = [("accepted", options) for options in ACCEPTED]
+    runs += [(f"later RoleML for {feature}", options) for feature, options in REFUSED]
+    for number, (_, options) in enumerate(runs):
+        Path(str(number)).write_bytes(packed(**options))
+        Submission.unpack(Path(str(number)).read_bytes())  # this version has each feature
+    command = [sys.executable, "-c", JUDGE, *map(str, range(len(runs)))]
+    printed = subprocess.check_output(
+        command, env={**os.environ, "PYTHONPATH": package_of("a1609ed9")}, text=True
+    )
+    released_options, *lines = printed.splitlines()
+    for (answer, options), line in zip(runs, lines, strict=True):
+        assert answer in line, options
+    later_options = {name for name, field in TRAINING.fields.items() if field.option.on_sites}
+    later_options -= set(released_options.split())
+    assert later_options <= {name for _, options in runs for name in options}, "add it to one of the lists"
+
+
+def test_a_current_hub_checks_that_an_own_coordinator_applies_its_options() -> None:
+    study = Submission.unpack(packed(architecture="released_star.Star", updates="int8")).study
+    server = study.configs({"north": "north"})["server"]
+    assert server["roles"]["coordinator"]["options"]["must_apply"] == ["updates"]

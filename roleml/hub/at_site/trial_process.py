@@ -5,12 +5,13 @@ It builds the site's roles as the run would, under the same rules, but never sta
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Mapping
-from dataclasses import replace
-from itertools import islice
+from collections.abc import Mapping
+from contextlib import closing
+from dataclasses import asdict, replace
 from numbers import Real
 from pathlib import Path
 from typing import Any, NoReturn
@@ -18,29 +19,17 @@ from typing import Any, NoReturn
 from roleml.hosting.foreground import FAILED
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.format_survey import FormatDescriber, labels_in
 from roleml.hub.execution.process import RunProcess
 from roleml.hub.execution.supervisor import SUBMISSION, Job
-from roleml.hub.site_rules.policy import refusal_reason, runs_script
+from roleml.hub.site_rules.policy import refusal_reason
 from roleml.library.analytics.table import ClientTable
+from roleml.library.data.loading import FirstBatch
 from roleml.library.floors import pay_with
+from roleml.library.script_clients.loop import ONE_BATCH
+from roleml.library.script_clients.roles import ScriptTrainer
 from roleml.library.testing.roles import ModelTester
 from roleml.shared.usage import CommandError
-
-
-class _FirstBatch:
-    """A loader that ends after one batch. It has the other attributes of the loader that it wraps."""
-
-    def __init__(self, loader: Any) -> None:
-        self._loader = loader
-
-    def __iter__(self) -> Iterator[Any]:
-        return islice(self._loader, 1)
-
-    def __len__(self) -> int:
-        return 1
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._loader, name)
 
 
 def try_job(folder: Path) -> None:
@@ -57,20 +46,23 @@ def try_job(folder: Path) -> None:
         actor_name = study.actors[0]
     labelled = {label: [device] for label in job.settings.labels}
     placed = replace(job.assignment, hosts={actor_name: device}, labelled=labelled)
-    if runs_script(study.with_labels(labelled).configs(placed.hosts)[actor_name]):
-        raise CommandError("a script has its own loop, which cannot be limited to one batch; run it yourself")
 
     process = RunProcess(folder, job, Reporter(sys.stdout.fileno(), None), placed)
     process.keep_rules()
     pay_with(None)  # nothing leaves, so nothing is charged
+    os.environ[ONE_BATCH] = "1"
     process.load_code()
     (actor,) = process.build_actors()
     with actor.ctx.activate():
-        roles = {name: role for name, role in actor.roles.items() if _has_element(role, "dataset")}
+        roles = {name: role for name, role in actor.roles.items() if _reads_data(role)}
         if not roles:
             raise CommandError("no role of the run has an element 'dataset', so there is no batch to try")
         for name, role in roles.items():
             sys.stdout.write(f"{name}: {_try_role(role)}\n")
+
+
+def _reads_data(role: Any) -> bool:
+    return isinstance(role, FormatDescriber) or _has_element(role, "dataset")
 
 
 def _has_element(role: Any, name: str) -> bool:
@@ -79,6 +71,13 @@ def _has_element(role: Any, name: str) -> bool:
 
 def _try_role(role: Any) -> str:
     """Let a role's model train or test on the first batch of its data, and return the result in words."""
+    if isinstance(role, FormatDescriber):
+        labels = labels_in(role.compute_terms())
+        told = asdict(role.public_format(labels))
+        return f"would add the labels [{', '.join(labels)}] to a sum, and send {json.dumps(told)}"
+    if isinstance(role, ScriptTrainer):
+        with closing(role.model()) as script:
+            return f"has made one pass of the script's loop{_format_metrics(script.train(None))}"
     data = role.dataset()
     if isinstance(data, ClientTable):
         data.columns("all")
@@ -86,7 +85,7 @@ def _try_role(role: Any) -> str:
     if not _has_element(role, "model"):
         raise CommandError(f"the role {role.name!r} has no element 'model' that could take a batch")
     if not isinstance(data, Mapping | tuple):  # these are one batch already
-        data = _FirstBatch(data)
+        data = FirstBatch(data)
     if isinstance(role, ModelTester):
         return f"has tested one batch{_format_metrics(role.model().test(data))}"
     return f"has trained on one batch{_format_metrics(role.model().train(data))}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection
 from contextlib import nullcontext
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 from roleml.experiments.outcome import Outcome
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
-from roleml.hub.common.status_text import plain_error, state_and_refusals
+from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
@@ -65,9 +66,9 @@ class RunCopy:
             run.state = _STATES[view.state]
             run.reason = "\n".join([*state_and_refusals(view), *view.warnings])
             run.save()
-        if RUN in self._copied and view.state == "finished" and view.failures:
+        if RUN in self._copied and view.state == "finished" and (view.failures or view.refusals):
             run = Run.read(self.folder)
-            run.details[FAILED_SITES] = sorted(view.failures)
+            run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
         return RUN in files
 
@@ -89,6 +90,15 @@ class RunCopy:
         return chunk is not None
 
 
+def _describe_failures(view: RunView) -> dict[str, str]:
+    """Return words such as "failed in every round: ..." for each site that has failed in a run, or left."""
+    texts = {}
+    for outcome, errors in (("left the run", view.refusals), ("failed in every round", view.failures)):
+        for site, error in errors.items():
+            texts[site] = f"{outcome}: {split_failure(error)[2]}"
+    return texts
+
+
 class RunWarnings:
     """The warnings of a run that goes on, from its logs and from the hub, each once."""
 
@@ -103,12 +113,17 @@ class RunWarnings:
         self._copy.update(view)
         lines = []
         for text in (_format_warning(line) for line in self._reader.new() if line.is_warning):
-            if text not in self._logged and len(self._logged) <= _MOST_LOGGED:
-                self._logged.add(text)
+            if _without_round(text) not in self._logged and len(self._logged) <= _MOST_LOGGED:
+                self._logged.add(_without_round(text))
                 lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
         lines += [f"warning: {each}" for each in view.warnings if each not in self._of_hub]
         self._of_hub = view.warnings
         return lines
+
+
+def _without_round(warning: str) -> str:
+    """Remove the number of the round from a warning, so that its repetitions in later rounds are equal."""
+    return re.sub(r"\bround \d+", "round", warning)
 
 
 def _format_warning(line: LogLine) -> str:
@@ -184,4 +199,7 @@ def result_warnings(folder: Path) -> list[str]:
     run = Reader(folder).read()
     about_data = [line.text for line in run.logs if line.is_warning and line.logger == "roleml.data"]
     about_data = list(dict.fromkeys(about_data))[:_MOST_OF_DATA]
-    return list(dict.fromkeys([*map(plain_error, run.warnings), *about_data]))
+    repetitions: dict[str, list[str]] = {}
+    for text in dict.fromkeys([*map(plain_error, run.warnings), *about_data]):
+        repetitions.setdefault(_without_round(text), []).append(text)
+    return [first + " (also in later rounds)" * bool(later) for first, *later in repetitions.values()]

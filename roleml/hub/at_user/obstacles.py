@@ -23,7 +23,9 @@ from roleml.shared.usage import CommandError
 
 #: the rules that a study can keep while its training breaks them, and the options that they look at
 _RULES = ("min_count", "requires")
-_OPTIONS = "data updates epsilon delta of clip batch_size architecture algorithm rounds per_round".split()
+_OPTIONS = (
+    "data updates epsilon delta of clip batch_size architecture algorithm merger rounds per_round".split()
+)
 _ANY_SCHEMA = {
     "task": "classification",
     "classes": ["no", "yes"],

@@ -18,15 +18,18 @@ from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short
 from roleml.hub.at_user.attachments import Attachments, module_files
+from roleml.hub.at_user.needed_features import needed_features, roles_in
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
-from roleml.hub.site_rules.proposal import class_of, readings_in
+from roleml.hub.site_rules.proposal import class_of, options_of
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
 from roleml.runs.json_values import plain
+from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
 from roleml.runs.user_code import own_code
+from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_class, importing_from
 from roleml.shared.module_files import imports_of
 from roleml.shared.usage import CommandError, reading
@@ -158,7 +161,7 @@ class Draft:
         _check_simulation_settings(experiment, noted=self.options if is_generated else {})
         if experiment.seed == -1:
             experiment = experiment.changed(seed=secrets.randbits(31))
-        attachments = Attachments(sends_pretrained=self.from_python)
+        attachments = Attachments(sends_pretrained=self.from_python and self.key_file is not None)
         with importing_from(experiment.sources):
             _require_commands(experiment)
             experiment = experiment.with_run_seed()
@@ -172,10 +175,11 @@ class Draft:
             if self.key_file:
                 used = own_code(experiment.sources, {**local, "script": str(script or "")})
             files, arrays = self._source_files(config, attachments.objects, experiment.sources, script)
+            weights = attachments.weights | arrays
+            needs = needed_features(config, experiment.short, has_weights=bool(weights))
 
         # 2. Describe the run for the hub and the sites.
-        weights = attachments.weights | arrays
-        needs = _needed_features(config, weights)
+        config, must_apply = _split_off_must_apply(config)
         path_by_content = {content: path for path, content in files.items()}
         study = Study(
             experiment.name,
@@ -191,7 +195,8 @@ class Draft:
             honours=honours,
             purpose=self.purpose,
             needs=needs,
-            seeds_by_rank=is_generated and (self.from_python or bool(needs)),
+            seeds_by_rank=is_generated and (self.from_python or bool(weights) or "reader" in needs),
+            must_apply=must_apply,
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
@@ -235,27 +240,21 @@ def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any])
         logger.warning("simulated devices have no effect on a submitted run")
 
 
-def _needed_features(config: Mapping[str, Any], weights: Mapping[str, bytes]) -> list[str]:
-    """Return the features of a run that earlier versions lack, for `Study.needs`."""
-    is_needed = {
-        "reader": any(options.get("reader") for options in readings_in(config["roles"])),
-        "test_only": "tester" in _role_classes(config),
-        "weights": bool(weights),
-        "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
-    }
-    return [feature for feature, needed in is_needed.items() if needed]
-
-
-def _role_classes(config: Mapping[str, Any]) -> list[str]:
-    """Return the sorted names of the classes of all roles in a configuration."""
-    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
-    return sorted({class_of(role) for roles in actors for role in roles.values()})
+def _split_off_must_apply(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, list[str]]]:
+    """Return a configuration without its coordinator's option `must_apply`, and `Study.must_apply`."""
+    by_actor = {}
+    for actor, roles in list(config["roles"].items()):
+        options = dict(options_of(value_at(roles, "coordinator")))
+        if "must_apply" in options:
+            by_actor[actor] = list(options.pop("must_apply"))
+            config = replaced(config, ("roles", actor, "coordinator", "options"), options)
+    return dict(config), by_actor
 
 
 def _honoured_rules(config: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return the site rules that each role class lists in `honours`, unless only the devices have it."""
     rules = {}
-    for name in _role_classes(config):
+    for name in sorted(set(map(class_of, roles_in(config)))):
         with suppress(Exception):  # a module may raise anything; the run reports that
             rules[name] = list(map(str, vars(as_class(name)).get("honours", ())))
     return rules

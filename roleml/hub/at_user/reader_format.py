@@ -11,7 +11,7 @@ from roleml.experiments.short_form.options import DATA_KEYS
 from roleml.experiments.short_form.plan import SampleFormat
 from roleml.experiments.short_form.sample_format import require_only_guesses
 from roleml.hub.at_user.packing import Draft
-from roleml.hub.at_user.schema_study import has_noise
+from roleml.hub.at_user.schema_study import exact_sum_options, has_noise
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, with_placeholders
 from roleml.hub.common.submission import CLIENTS, Submission
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
@@ -58,12 +58,13 @@ def survey_submission(draft: Draft) -> Submission:
     section, fleet = with_placeholders(draft.options, draft.config["fleet"])
     relevant = {*DATA_KEYS, *_MODEL_OPTIONS} - set(DIVISION)
     training = {name: value for name, value in section.items() if name in relevant}
-    options = escaped({"training": {**training, "source": section["data"]}})
+    protection = exact_sum_options(section)
+    options = escaped({"training": {**training, "source": section["data"]}, **protection})
     config = {
         "profiles": [{"name": "client", "count": 2}, {"name": "server"}],
         "roles": {
             CLIENTS: {"trainer": {"class": FORMAT_DESCRIBER, "callers": "server", "options": options}},
-            "server": {"coordinator": {"class": _COLLECTOR, "callers": []}},
+            "server": {"coordinator": {"class": _COLLECTOR, "callers": [], "options": protection}},
         },
         "relationship_rules": {
             "server": {"client": f"{CLIENTS}/trainer"},
@@ -77,23 +78,24 @@ def survey_submission(draft: Draft) -> Submission:
 
 
 def common_format(formats: Mapping[str, Mapping[str, Any]]) -> SampleFormat:
-    """Return the format for all sites, given each site's own: that of the site with the most classes.
+    """Return the format for all sites, given each site's own.
 
     Raises:
-        CommandError: the sites differ in their task or the shape of their samples.
+        CommandError: the sites differ in their task, their classes, or the shape of their samples.
     """
     by_site = {site: SampleFormat(**fields) for site, fields in formats.items()}
-    widest = max(by_site, key=lambda site: len(by_site[site].schema["classes"]))
-    chosen = by_site[widest]
+    # only a site that has a label to ignore knows of it
+    chosen_site = max(by_site, key=lambda site: len(by_site[site].options))
+    chosen = by_site[chosen_site]
     require_only_guesses(chosen)
     for site, other in by_site.items():
         if chosen.options.get("raw") and other.schema["shape"] != chosen.schema["shape"]:
             chosen.schema["shape"] = []  # raw samples may have any shape
             other.schema["shape"] = []
-        for key in ("task", "shape"):
+        for key in ("task", "shape", "classes"):
             if other.schema[key] != chosen.schema[key]:
                 raise CommandError(
-                    f"the samples have the {key} {chosen.schema[key]} at {widest}, and {other.schema[key]} "
-                    f"at {site}; let the reader give them the same form, or set 'task'"
+                    f"the samples have the {key} {chosen.schema[key]} at {chosen_site}, and "
+                    f"{other.schema[key]} at {site}; let the reader give them the same form, or set 'task'"
                 )
     return chosen

@@ -63,11 +63,16 @@ def study_options(options: Options, min_count: int) -> dict[str, Any]:
             study["columns"] = [*study["columns"], *targets]
     if "group" in options and "columns" not in options and options["group"] != options.get("by"):
         study["ignore"] = [*listed(study.get("ignore")), options["group"]]
+    return study | exact_sum_options(options) | {"min_count": min_count}
+
+
+def exact_sum_options(options: Options) -> dict[str, Any]:
+    """Return the option `updates` that gives a study or survey the secure sum of a training, or `{}`."""
     secure = _update_steps(options).get("secure-sum")
-    if secure is not None:
-        kept = {key: value for key, value in secure.items() if key not in ("bits", "limit")}
-        study["updates"] = [{"secure-sum": kept} if kept else "secure-sum"]
-    return study | {"min_count": min_count}
+    if secure is None:
+        return {}
+    kept = {key: value for key, value in secure.items() if key not in ("bits", "limit")}
+    return {"updates": [{"secure-sum": kept} if kept else "secure-sum"]}
 
 
 def schema_from_study(study: Mapping[str, Any], options: Options) -> dict[str, Any]:

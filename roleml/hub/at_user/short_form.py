@@ -166,6 +166,10 @@ def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
     earlier = plan.earlier  # raises if the folder of `start_from` is missing
     # the sample is not divided, and this machine may lack the sites' accelerator
     options = {name: value for name, value in plan.given.items() if name not in (*DIVISION[1:], "device")}
+    if plan.options.reader is not None:
+        for part in ("validation", "test"):  # these may name data sets that only the sites have
+            if isinstance(options.get(part), str) and not os.path.exists(plan.located(options[part])):
+                del options[part]
     local = Plan({**options, "data": sample or plan.options.data, "clients": 1}, plan.folder)
     try:
         _ = local.data

@@ -31,6 +31,7 @@ from roleml.hub.at_user.schema_study import (
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.watching import Say, watch
 from roleml.hub.common.messages import DeviceView, RunView
+from roleml.hub.common.status_text import abbreviate_names
 from roleml.hub.common.submission import NoSampleError, Submission
 from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
@@ -113,7 +114,7 @@ class Preparation:
         surveyed = common_format(result["formats"])
         classes = surveyed.schema["classes"]
         if surveyed.schema["task"] == "classification" and not self._draft.options.get("classes"):
-            self._say(f"note: the classes are the labels from 0 to {classes[-1]}; else set 'classes'")
+            self._say(f"note: the sites have the classes {abbreviate_names(classes)}; else set 'classes'")
         return replace(self._draft, surveyed=surveyed).submission()
 
     def _with_all_categories(self, client: HubClient, submission: Submission) -> Submission:

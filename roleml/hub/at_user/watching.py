@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from time import monotonic
 from typing import Protocol
@@ -29,6 +30,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     view = None
     shown_status: object = ()
     shown_position = ""
+    shown_lines: list[str] = []
     logs_due_s = 0.0
     with tempfile.TemporaryDirectory() as folder:
         warnings = RunWarnings(client, number, Path(folder))
@@ -37,6 +39,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                 if shown_status is not None:
                     say("the hub is offline; the run continues when it is back")
                 shown_status = None
+                shown_lines = []
                 continue
             # the warnings of a failed run would repeat its error
             if view.state != "failed" and (view.state not in OPEN or monotonic() > logs_due_s):
@@ -46,7 +49,10 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                 logs_due_s = monotonic() + LOGS_S
             status = (view.state, view.reason, view.present, view.hanging, view.refusals)
             if status != shown_status or view.position != shown_position:
-                say(*_progress_lines(view, explains=status != shown_status))
+                lines = _progress_lines(view, explains=status != shown_status)
+                if lines != shown_lines:
+                    say(*lines)
+                shown_lines = lines
             shown_status = status
             shown_position = view.position
     assert view is not None
@@ -59,6 +65,8 @@ def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     is_unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
     if not (explains and is_unusual):
         return [head]
+    if view.state == "finished":  # its processes end by themselves
+        view = replace(view, waiting={})
     details = explain_state(view, warnings=view.state == "failed")
     if view.reason and head == view.state:  # the first detail begins with the state
         return details

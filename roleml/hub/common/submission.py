@@ -34,7 +34,20 @@ RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
 MOST_BYTES = 8 << 20
 MOST_WEIGHT_BYTES = 1 << 30
 #: The values of `Study.needs` that this version supports.
-FEATURES = ("reader", "test_only", "weights", "objects")
+FEATURES = (
+    "reader",
+    "test_only",
+    "weights",
+    "objects",
+    "changing frozen weights",
+    "shared layers",
+    "merger",
+    "per_round",
+    "enough",
+    "at_least",
+    "deadline_s",
+    "wait_for_lost",
+)
 #: Versions without `Study.needs` ignore that field, but refuse a run with an unknown key in `fleet`, and
 #: quote the key. So an encoded study that needs any feature has such a key, with this beginning.
 _FOR_EARLIER_VERSIONS = "this run needs a later RoleML for "
@@ -95,6 +108,9 @@ class Study:
     weight_checksums: dict[str, str] = field(default_factory=dict)
     #: True if the sites, sorted by name, draw the random numbers of the simulated clients 1, 2 and so on
     seeds_by_rank: bool = False
+    #: the option `must_apply` of a user's coordinator, by its actor. It only checks the user's code, so it
+    #: is not in `config`, where a hub of a1609ed9 would fail on it
+    must_apply: dict[str, list[str]] = field(default_factory=dict)
 
     @cached_property
     def fleet(self) -> FleetOptions:
@@ -148,8 +164,11 @@ class Study:
                 relationship: [each for each in members if each.actor_name not in left_out]
                 for relationship, members in config["relationships"].items()
             }
+            if name in self.must_apply:
+                place = ("roles", "coordinator", "options", "must_apply")
+                configs[name] = replaced(configs[name], place, self.must_apply[name])
             if name in ranks:
-                configs[name]["roles"] = _with_shuffling_of(ranks[name], config["roles"])
+                configs[name]["roles"] = _with_shuffling_of(ranks[name], configs[name]["roles"])
         return configs
 
     def configs_for(self, machine: str, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
@@ -276,8 +295,10 @@ def _check_study(study: Study) -> None:
         raise ValueError(f"a submitted run may have at most {MOST_ACTORS} actors")
     paths = [Path(name) for name in (*study.files, *study.used)]
     leaves_folder = any(path.is_absolute() or ".." in path.parts for path in paths)
-    if leaves_folder or "/" in study.name or not all(map(WEIGHTS_NAME.fullmatch, study.weight_checksums)):
+    if leaves_folder or "/" in study.name:
         raise ValueError("a file of the run is outside of its folder")
+    if not all(map(WEIGHTS_NAME.fullmatch, study.weight_checksums)):
+        raise ValueError("a file among the run's weights is not data, or is outside of its folder")
 
 
 def _with_shuffling_of(client: int, roles: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -1,100 +1,168 @@
-"""A run in which the sites describe the format of a reader's samples, since the submitter has no sample.
+"""The roles of a *survey*, which asks the sites for the format of the samples that a reader returns.
 
-A site tells the shape of a sample, the task, the number of classes, and how the model takes a batch. It
-tells no count, mean or name of a class. Only a signed run may use these roles.
+1. The sites find their common classes in a sum, which is secure if the run or one site needs that.
+2. Each site tries the model with these classes, and tells the task, the shape of a sample, and how the model
+   takes a batch. Like the names and types of a table's columns, these facts leave outside a sum.
+
+No site tells a count, a mean or the name of a class. Only a signed run may use these roles.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
+from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar
 
+import numpy as np
+
 from roleml.core.context import RoleInstanceID
-from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.plan import Plan, SampleFormat
-from roleml.experiments.short_form.sample_format import format_of_sample
+from roleml.experiments.short_form.sample_format import format_of_sample, require_only_guesses
 from roleml.experiments.short_form.target_scaling import choose_output_scale
-from roleml.library.analytics.server import TableServer
+from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.data.data import Data
 from roleml.library.data.schema import Schema
+from roleml.library.floors import floors
+
+#: the labels that a survey can find; the sum has one number for each
+LABELS = [str(number) for number in range(-1, 10_000)]
+_UNLISTED_CLASSES = "the names of the classes stay at this site; list all of them as 'classes'"
 
 
-class FormatDescriber(Role):
+class FormatDescriber(TermClient):
     """The role of a site. It reads the data and tries the model, as a simulation does before it begins."""
 
-    honours: ClassVar[tuple[str, ...]] = ("min_count", "requires")
+    honours: ClassVar[tuple[str, ...]] = ("min_count", "columns", "requires")
 
-    def __init__(self, training: Mapping[str, Any]) -> None:
+    def __init__(self, training: Mapping[str, Any], updates: Sequence[Any] = ()) -> None:
         """
         Args:
             training: the options of `federated.train` for data and model, with the site's path as `source`.
+            updates: with `[secure-sum]`, this site's labels only leave in a secure sum.
         """
-        super().__init__()
+        super().__init__(updates)
         self._options = {**training, "data": training["source"], "clients": 1}
+        self._common_labels: list[str] | None = None
 
-    def state_dict(self) -> None:
-        """Save nothing: after a restart, the data are read again."""
+    def common_inputs(self) -> Any:
+        return "labels"
 
-    def load_state_dict(self, state_dict: None) -> None: ...
+    def compute_terms(self) -> Terms:
+        """Return 1 for each of the `LABELS` that this site has in at least `min_count` samples, else 0."""
+        frequent = [label for label, count in self._label_counts.items() if count >= floors().min_count]
+        return {"labels": np.isin(LABELS, frequent).astype(np.int64)}
 
     @Task(expand=True)
-    def describe_format(self, _: RoleInstanceID) -> dict[str, Any]:
-        """Return the fields of a `SampleFormat`. Raise ValueError if they would have values of the data."""
-        plan = adapt_data_to_model(Plan(self._options, Path()))
-        assert plan.data is not None
-        own = plan.data.schema
-        if own.inputs or own.mean:
-            raise ValueError("the run needs the means or categories of the data, which stay at this site")
-        if own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None:
-            raise ValueError("the mean of the target stays at this site; write 'scale_target: false'")
-        if own.classes and not plan.options.classes:
-            plan = plan.assuming(classes=_numbered_classes(plan.data))
+    def describe_format(self, _: RoleInstanceID, labels: list[str]) -> dict[str, Any]:
+        """Return the fields of a `SampleFormat`, given the `labels` of all sites."""
+        with self._lock:
+            if self._common_labels is None:
+                self._common_labels = labels
+        # the errors for several lists would tell which labels this site has
+        self.require(labels == self._common_labels, "a survey has only one list of classes; submit it again")
+        return asdict(self.public_format(labels))
+
+    def public_format(self, labels: list[str]) -> SampleFormat:
+        """Try the model with the `labels` of all sites, and return a format without values of the data."""
+        plan = self._own_plan
+        if self._label_counts:
+            plan = self._plan_with_classes(labels)
         found = format_of_sample(plan)
         arguments = found.module_arguments
         if arguments and "failure" in arguments.get("trial", ()):  # the error may quote values
             arguments["trial"]["failure"] = "its trial has failed at a site"
+        own = plan.schema
         targets = len(own.target_mean)
         schema = Schema(
-            own.task, plan.schema.classes, own.shape, target_mean=[0.0] * targets, target_std=[1.0] * targets
+            own.task, own.classes, own.shape, target_mean=[0.0] * targets, target_std=[1.0] * targets
         )
         options = {name: value for name, value in found.options.items() if name != "classes"}
-        return asdict(SampleFormat(schema.to_dict(), options, arguments))
+        public = SampleFormat(schema.to_dict(), options, arguments)
+        require_only_guesses(public)
+        return public
+
+    @cached_property
+    def _own_plan(self) -> Plan:
+        """The training on this site's data alone. Raises ValueError if its format needs their values."""
+        plan = adapt_data_to_model(Plan(self._options, Path()))
+        assert plan.data is not None
+        own = plan.schema
+        if own.inputs or own.mean:
+            raise ValueError(
+                "the run needs the means or categories of the data, which stay at this site; simulate it "
+                "with a sample first"
+            )
+        if own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None:
+            raise ValueError("the mean of the target stays at this site; write 'scale_target: false'")
+        if own.classes and not plan.options.classes:
+            lists_tags = own.task == "multilabel" and np.asarray(plan.data.source.labels).dtype == object
+            if lists_tags or not set(own.classes) <= set(LABELS):
+                raise ValueError(_UNLISTED_CLASSES)
+        plan.data.indices("train")  # raises if the rule `min_count` leaves too few samples
+        return plan
+
+    @cached_property
+    def _label_counts(self) -> Counter[str]:
+        """The number of this site's samples with each label. Empty if the run need not find its classes."""
+        plan = self._own_plan
+        if plan.data is None or plan.schema.task != "classification" or plan.options.classes:
+            return Counter()
+        return _count_samples_by_label(plan.data)
+
+    def _plan_with_classes(self, labels: list[str]) -> Plan:
+        """Return the training with the classes that a simulation would find in data with these labels.
+
+        Raises ValueError if this site has a further label, which is too rare at each site to be told.
+        """
+        plan = self._own_plan
+        assert plan.data is not None
+        if set(self._label_counts) <= set(labels):
+            classes = list(labels)
+            ignored = plan.data.targets.ignored
+            if ignored in range(len(classes)):  # no class may get its number
+                classes.insert(ignored, str(ignored))
+            # with all classes, the model may need another form of batches
+            assumed = {name: each for name, each in plan.assumed.items() if name == "ignore_index"}
+            plan = adapt_data_to_model(Plan(self._options, Path()).assuming(classes=classes, **assumed))
+            if not plan.is_raw:
+                return plan
+        highest = max([1, *map(int, labels)])
+        classes = list(map(str, range(highest + 1)))  # raw labels are not renumbered
+        if not plan.is_raw or not set(self._label_counts) <= set(classes):
+            raise ValueError(_UNLISTED_CLASSES)
+        return plan.assuming(classes=classes)
 
 
-def _numbered_classes(data: Data) -> list[str]:
-    """Return the classes "0", "1" and so on, up to the highest label, since a site may lack some of them.
-
-    Raise ValueError if the labels are names or codes, or if the rule `min_count` hides the highest one.
-    """
-    classes = data.schema.classes
-    if all(name.isdecimal() and len(name) <= 3 for name in classes):
-        highest = max(classes, key=int)
-        hides_rows = data.size("all") < len(data.parts.indices("all"))
-        if not hides_rows or classes.index(highest) in data.targets.y[data.indices("all")]:
-            if data.schema.task != "classification":
-                return classes
-            return list(map(str, range(max(int(highest) + 1, 2))))
-    raise ValueError("the names of the classes stay at this site; list all of them as 'classes'")
+def _count_samples_by_label(data: Data) -> Counter[str]:
+    """Count the samples that have each class. A mask or a sequence counts once for each class in it."""
+    counts = Counter[str]()
+    for index in data.parts.indices("all"):
+        for number in np.unique(data.targets.y[index]):
+            if number >= 0 and number != data.targets.ignored:
+                counts[data.schema.classes[int(number)]] += 1
+    return counts
 
 
-class FormatCollector(TableServer):
-    """The role at the hub. One answer is enough for it: a site that fails here also fails the training."""
+def labels_in(terms: Terms) -> list[str]:
+    """Return the labels that occur in the terms of one site, or in the sum over all sites."""
+    return [LABELS[position] for position in np.flatnonzero(terms["labels"])]
 
-    def __init__(self) -> None:
-        super().__init__(at_least=1)
 
-    def state_dict(self) -> None:
-        """Save nothing: after a restart, the sites are asked again."""
+class FormatCollector(TermServer):
+    """The role at the hub. It goes on without a site that fails, since that would also fail the training."""
 
-    def load_state_dict(self, state_dict: None) -> None: ...
+    def __init__(self, updates: Sequence[Any] = ()) -> None:
+        super().__init__(updates, at_least=1)
 
     @Task(expand=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return `{"formats": ...}`, with the answer of each site by its name."""
         with self.running():
-            answers = self.completely(lambda: self.each("describe-format", {}))
+            labels = labels_in(self.completely(self.collect_terms)[0])
+            answers = self.completely(lambda: self.each("describe-format", {"labels": labels}))
         return {"formats": {site.actor_name: answer for site, answer in answers.items()}}

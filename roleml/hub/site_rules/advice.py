@@ -17,6 +17,8 @@ def secure_sum_advice(run: Proposal) -> str:
     algorithm = _stated_name(run, "algorithm")
     if algorithm in (*ROBUST, "bagging"):
         advice = f"remove 'algorithm: {algorithm}', which needs each single update, and {advice}"
+    if _stated_name(run, "merger"):
+        advice = f"remove 'merger', which needs each single update, and {advice}"
     return _change_of_architecture(run, "secure-sum") + advice
 
 

@@ -21,12 +21,7 @@ from roleml.hub.site_rules.proposal import (
     options_of,
     readings_in,
 )
-from roleml.hub.site_rules.readers_and_tests import (
-    NO_EXACT_SCORES,
-    READER_SEES_ALL,
-    is_model_test,
-    only_describes_format,
-)
+from roleml.hub.site_rules.readers_and_tests import NO_EXACT_SCORES, READER_SEES_ALL, is_model_test
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import Floors
@@ -193,7 +188,7 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
     """Yield the reasons why the run lacks the secure aggregation or noise of the rule `requires`."""
     assert settings.requires is not None
     sums = settings.requires.secure_sum
-    if sums is not None and not only_describes_format(run):
+    if sums is not None:
         threshold = _required_threshold(sums)
         asked = (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:

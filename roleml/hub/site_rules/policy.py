@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import CONDUCTOR
+from roleml.exports import EXPORTS, exports_of
 from roleml.hub.common.messages import HUB, Assignment
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import ALSO
@@ -85,6 +86,10 @@ class Allowed:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self._patterns = [released_name(SHORT_NAMES.get(each, each)) for each in patterns]
+        # a wildcard also covers the public names that it matches, whichever modules define them
+        for package in (f"roleml.library.{subject}" for subject in EXPORTS):
+            public_names = [f"{package}.{name}" for name in exports_of(package)]
+            self._patterns += [released_name(name) for name in public_names if _matches_any(name, patterns)]
 
     def __call__(self, name: str) -> None:
         """Raise ValueError for a full name that is not allowed."""
@@ -171,6 +176,8 @@ def _untrusted_code_obstacle(
     try:
         if settings.signed_only:
             raise ValueError("it only takes signed runs")
+        if any("/" in name for name in submission.weights):
+            raise ValueError("the settings in a sent folder of a model could name any file or code")
         for config in configs:
             _check_unsigned(config, Allowed(settings.allow), submission.study)
     except ValueError as error:
@@ -350,7 +357,8 @@ def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> Non
     key = place[-1]
     if key.startswith("deserializer") or key == "trust_remote_code":
         raise ValueError(f"{key!r} could run code from a file")
-    if key == "reader" and place[-2:-1] != ("rename",):
+    may_name_code = text in SHORT_NAMES or not _cannot_be_imported(text)
+    if key == "reader" and may_name_code and place[-2:-1] != ("rename",):  # a column may have that name
         allowed.check_reader(text)
     data = _data_prefix(text, study) if _may_be_path(place) else None
     if data and key == _DESTINATION:

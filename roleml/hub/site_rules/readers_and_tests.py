@@ -8,16 +8,11 @@ from typing import Any
 from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
 from roleml.hub.site_rules.settings import DeviceSettings
 
-#: the role that tells the submitter the shape of a reader's samples, and the number of their classes
+#: the role that tells the submitter the shape of a reader's samples, and finds their classes
 FORMAT_DESCRIBER = "roleml.hub.execution.format_survey.FormatDescriber"
 #: two objections, which follow the name of a rule
 NO_EXACT_SCORES = "allows no exact scores, so it cannot test a model; leave it out with 'devices' in 'fleet'"
 READER_SEES_ALL = "cannot hold for a 'reader', which would see the whole file; let RoleML read the table"
-
-
-def only_describes_format(run: Proposal) -> bool:
-    """Return True if the site would only describe the format of its samples, which has no values to sum."""
-    return bool(run.own) and all(class_of(role) == FORMAT_DESCRIBER for role in run.own)
 
 
 def is_model_test(run: Proposal) -> bool:
@@ -26,12 +21,12 @@ def is_model_test(run: Proposal) -> bool:
 
 
 def with_required_sum(roles: Sequence[Any], settings: DeviceSettings) -> list[Any]:
-    """Return a site's roles with the secure sum that a test uses there, even if the run has not asked for it.
+    """Return a site's roles with the secure sum that a test or survey uses there, asked for or not.
 
-    The role `tester` insists on that sum by itself, at a site with signing keys or a rule that requires it.
+    Their roles insist on that sum, at a site with signing keys or a rule that requires it.
     """
     requires_sum = settings.has_keys or (settings.requires and settings.requires.secure_sum)
-    if not requires_sum or not all(isinstance(role, dict) and is_class(role, "tester") for role in roles):
+    if not requires_sum or not all(map(_insists_on_sum, roles)):
         return list(roles)
     completed = []
     for role in roles:
@@ -40,3 +35,8 @@ def with_required_sum(roles: Sequence[Any], settings: DeviceSettings) -> list[An
             {**role, "options": {**options, "updates": options.get("updates") or ["secure-sum"]}}
         )
     return completed
+
+
+def _insists_on_sum(role: Any) -> bool:
+    """Return True for the configuration of a site's role in a test or a survey."""
+    return isinstance(role, dict) and (is_class(role, "tester") or class_of(role) == FORMAT_DESCRIBER)

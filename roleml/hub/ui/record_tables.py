@@ -30,7 +30,9 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     if run.use is not None:
         work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
         if FORMAT_DESCRIBER in run.use.roles:
-            work.append("sends the shape of the samples, and the number of their classes")
+            work.append(
+                "sends the task and the shape of the samples, and adds the labels that occur to a sum"
+            )
         evidence = HUBS_WORD
         if run.use.signed and not run.use.code_digest:
             evidence = "(signed with a key that you trust)"

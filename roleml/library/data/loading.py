@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -257,6 +258,22 @@ class Batches(DatasetBatchView):
             if share.datasets is not None and share.datasets.raw:
                 return share.datasets.batch(share.indices[positions])
             return share.read(positions)
+
+
+class FirstBatch:
+    """A loader that ends after one batch. It has the other attributes of the loader that it wraps."""
+
+    def __init__(self, loader: Any) -> None:
+        self._loader = loader
+
+    def __iter__(self) -> Iterator[Any]:
+        return islice(self._loader, 1)
+
+    def __len__(self) -> int:
+        return min(len(self._loader), 1)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
 
 
 def _join_small_batches(batches: Iterable[list[int]], minimum: int) -> list[list[int]]:

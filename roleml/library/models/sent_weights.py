@@ -19,8 +19,8 @@ from roleml.shared.importing import as_definition
 
 #: the environment variable with the folder of the weights, which a script's process inherits
 WEIGHTS_FOLDER = "ROLEML_SENT_WEIGHTS"
-#: a checksum with a suffix, or a file in a folder that is named by a checksum
-WEIGHTS_NAME = re.compile(r"[0-9a-f]{32}(\.\w+|/\w[\w.-]*)?")
+#: a checksum with a suffix, or a file in a folder that is named by a checksum; never a module or a pickle
+WEIGHTS_NAME = re.compile(r"[0-9a-f]{32}((/\w[\w.-]*)?\.(npz|safetensors|arrays|json|txt|model))?")
 
 
 def provide_weights(weights: Mapping[str, bytes], folder: Path) -> None:

@@ -271,6 +271,9 @@ def model_element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str,
             given, "get_params"
         ):  # it may be fitted by now
             model = sys.modules["sklearn.base"].clone(given)
+    default_loss = (arguments.get("trial") or {}).get("loss", "mse")
+    if not re.fullmatch(r"[\w-]+", str(default_loss)):  # the model would import it
+        raise ValueError("the stored model names code as its default loss, so RoleML has not written it")
     if "loss" in arguments:
         arguments["loss"] = _LOSSES.get(str(arguments["loss"]).partition("#")[0].rpartition(".")[2], "mse")
     arguments["arguments"] = _completed(arguments.get("arguments") or {}, model_args)

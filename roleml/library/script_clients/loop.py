@@ -16,6 +16,7 @@ from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
 from roleml.library.data.data import Data, read
+from roleml.library.data.loading import FirstBatch
 from roleml.library.data.options import DIVISION
 from roleml.library.rounds.metrics import as_number
 from roleml.library.script_clients.weights import ArrayWeights, weights_in
@@ -23,6 +24,8 @@ from roleml.shared.errors import option_error
 
 #: the environment variables with the `Client` of a script, the descriptor of its socket, and the run's seed
 CLIENT, SOCKET, SEED = "ROLEML_CLIENT", "ROLEML_SOCKET", "ROLEML_SEED"
+#: the environment variable with which a site owner's trial limits `Round.batches` to one batch
+ONE_BATCH = "ROLEML_ONE_BATCH"
 
 
 class Client(NamedTuple):
@@ -68,7 +71,10 @@ class _Share:
 
     def batches(self, part: str) -> Any:
         if part not in self._batches:  # new batches would repeat the order of the first pass
-            self._batches[part] = self._weights.batches(self.data.batches(part, self.client))
+            batches: Any = self.data.batches(part, self.client)
+            if ONE_BATCH in os.environ:
+                batches = FirstBatch(batches)
+            self._batches[part] = self._weights.batches(batches)
         return self._batches[part]
 
 

@@ -183,9 +183,13 @@ class _Process:
         while not self._children.wait_for(lambda: self.ended, POLL_S):
             check_cancelled()
         if code := self._child.exit_code:
-            lines = b"".join(self._errors).decode(errors="replace").splitlines()[-LAST_LINES:]
+            lines = b"".join(self._errors).decode(errors="replace").splitlines()
             how = signal_name(code) if code < 0 else f"exit code {code}"
-            raise RuntimeError("\n".join([f"{self._name} has failed with {how}", *lines]))
+            error = RuntimeError("\n".join([f"{self._name} has failed with {how}", *lines[-LAST_LINES:]]))
+            if len(lines) <= LAST_LINES:
+                raise error
+            # only tracebacks show the cause, such as those in a site's log of errors
+            raise error from ChildProcessError("\n".join(["the script's error output:", *lines]))
 
     def _log(self, output: bytes) -> None:
         if text := output.decode(errors="replace").strip():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
@@ -12,21 +11,17 @@ from roleml.core.actor import rng_state
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
-from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import ClientTable
+from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches
 from roleml.library.data.sources import Array
-from roleml.library.floors import floors
 from roleml.library.models.bases import Testable
 from roleml.library.rounds.scores import check_scores
-from roleml.library.rounds.secure_sums import SecureSums
-from roleml.library.secure.role import Summand
-from roleml.library.testing.sums import Terms, add_terms, client_terms, scores_from_terms
-from roleml.library.updates.pipeline import Pipeline
+from roleml.library.testing.sums import client_terms, scores_from_terms
 
 
-class ModelTester(Summand):
+class ModelTester(TermClient):
     """A client that tests `model` on `dataset`. It never trains, and takes no weights from a caller."""
 
     answers_in_sums = True
@@ -42,53 +37,23 @@ class ModelTester(Summand):
             scores: further metrics to count, such as `[f1, auc]`.
             updates: with `[secure-sum]`, this client answers only in secure sums.
         """
-        super().__init__()
+        super().__init__(updates)
         check_scores(scores)
         self._scores = list(scores)
-        self._secure_sum = Pipeline(updates).secure
-        self._lock = threading.Lock()
-        self._terms: Terms | None = None
         #: gets this client's own scores, which a site stores for its owner
         self.on_scores: Callable[[dict[str, Any]], object] = lambda _: None
 
-    def state_dict(self) -> None:
-        """Save nothing: after a restart, the test is repeated."""
+    def common_inputs(self) -> Any:
+        return ["test", self._scores, self.model().get_params()]
 
-    def load_state_dict(self, state_dict: None) -> None: ...
-
-    @Task(expand=True)
-    def test(self, _: RoleInstanceID) -> bool:
-        """Test the model, and keep the results. Return True if they may only leave in a secure sum."""
-        self._own_terms()
-        return self._needs_sum()
-
-    @Task(expand=True)
-    def answer(self, caller: RoleInstanceID, secure: bool) -> Any:
-        """Return this client's terms of the scores. With `secure`, return a receipt for a secure sum."""
-        if not secure:
-            text = f"{self.id} protects its data, and reveals values only in secure sums"
-            self.require(not self._needs_sum(), text)
-            return self._own_terms()
-        threshold = 2
-        if self._secure_sum is not None:
-            threshold = self._secure_sum.threshold
-        request = ["test", self._scores, self.model().get_params()]
-        return self.hold(caller, self._own_terms(), request=request, threshold=threshold)
-
-    def _needs_sum(self) -> bool:
-        """Return True if the run, the machine's signing keys, or the site's rules demand secure sums."""
-        return self._secure_sum is not None or self.has_keys or floors().sites > 0
-
-    def _own_terms(self) -> Terms:
-        """Return this client's terms of the scores. Only the first call tests the model."""
-        with self._lock:
-            if self._terms is None:
-                model = self.model()
-                batches_of, groups = _samples_in(self.dataset(), model)
-                with rng_state.seeded("test"):
-                    self._terms = client_terms(model, batches_of, groups, self._scores)
-                self.on_scores(scores_from_terms(self._terms, self._scores))
-            return self._terms
+    def compute_terms(self) -> Terms:
+        """Test the model, and return this client's terms of the scores."""
+        model = self.model()
+        batches_of, groups = _samples_in(self.dataset(), model)
+        with rng_state.seeded("test"):
+            terms = client_terms(model, batches_of, groups, self._scores)
+        self.on_scores(scores_from_terms(terms, self._scores))
+        return terms
 
 
 def _samples_in(dataset: Batches | ClientTable, model: Any) -> tuple[Callable[[Array], Any], Array]:
@@ -105,7 +70,7 @@ def _samples_in(dataset: Batches | ClientTable, model: Any) -> tuple[Callable[[A
     return lambda positions: Batches(share.subset(positions), "test", share.data.options, None, 0), groups
 
 
-class ScoreCollector(TableServer):
+class ScoreCollector(TermServer):
     """The server of a test. It has no model, and uses a secure sum as soon as one client needs that."""
 
     def __init__(
@@ -129,11 +94,6 @@ class ScoreCollector(TableServer):
         self._classes = list(classes)
         self._names = names or {}
 
-    def state_dict(self) -> None:
-        """Save nothing: after a restart, the clients are asked again."""
-
-    def load_state_dict(self, state_dict: None) -> None: ...
-
     @Task(expand=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the scores on all clients' samples, such as `test_accuracy` and `test_accuracy.ci_low`.
@@ -141,7 +101,7 @@ class ScoreCollector(TableServer):
         `by_client` has each client's own scores. After a secure sum, it has None for each client.
         """
         with self.running():
-            total, own_terms = self.completely(self._collect_terms)
+            total, own_terms = self.completely(self.collect_terms)
         by_client: dict[str, Any] = {}
         for client in self.members:
             name = self._names.get(client.actor_name, client.actor_name)
@@ -151,17 +111,3 @@ class ScoreCollector(TableServer):
         result = {f"test_{name}": value for name, value in scores_from_terms(total, self._scores).items()}
         self.metrics.log(1, **{name: value for name, value in result.items() if isinstance(value, float)})
         return {**result, "classes": self._classes, "by_client": by_client}
-
-    def _collect_terms(self) -> tuple[Terms, dict[RoleInstanceID, Terms]]:
-        """Return the sum of the members' terms, and each member's own terms unless the sum is secure."""
-        needs_sum = any(self.each("test", {}).values())
-        if not (needs_sum or self.secure):
-            own_terms = self.each("answer", {"secure": False})
-            return add_terms(own_terms.values()), own_terms
-        if len(self.members) < 2:
-            raise RuntimeError(
-                f"{self.members[0].actor_name} answers only in secure sums, which need at least two sites; "
-                "add a site, or ask its owner, who can read its own scores"
-            )
-        sums = self.secure or SecureSums(self, pool=self.clients)
-        return self.secure_total(sums, self.each("answer", {"secure": True})), {}

@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.analytics.terms import Terms
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.sources import Array
 from roleml.library.models.arrays import as_array, is_numeric
@@ -22,8 +23,6 @@ from roleml.library.secure.vector import LARGEST_FLOAT
 from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
 
 logger = logging.getLogger("roleml.testing")
-
-Terms = dict[str, Array]
 
 _MOST_FOLDS = 20
 #: the fewest independent samples or groups in a fold
@@ -115,13 +114,6 @@ def _spread_terms(folds: Sequence[tuple[int, float]], count: int) -> Array:
     if not (abs(terms) < LARGEST_FLOAT).all():
         return np.zeros(4)
     return terms
-
-
-def add_terms(clients: Collection[Mapping[str, Any]]) -> Terms:
-    """Add up the terms that all clients have. Raise ValueError if their shapes differ."""
-    first, *_ = clients
-    common = [name for name in first if all(name in terms for terms in clients)]
-    return {name: np.stack([terms[name] for terms in clients]).sum(axis=0) for name in common}
 
 
 def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> dict[str, Any]:

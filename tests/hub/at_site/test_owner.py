@@ -16,6 +16,7 @@ from roleml.cli.main import main
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.obstacles import expected_obstacles
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.reader_format import survey_submission
 from roleml.hub.common.messages import Assignment, DeviceView, Orders
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.status_text import ALSO
@@ -164,6 +165,35 @@ def test_a_trial_shows_its_outcome_only_to_the_owner(capsys: pytest.CaptureFixtu
     assert (site.check_in(), site.record.file.read_bytes()) == before
 
 
+SCRIPT = """\
+import numpy as np
+from roleml import federated
+
+model = {"weight": np.zeros(1)}
+for round in federated.rounds(model):
+    rows = sum(len(y) for _, y in round.batches())
+    model["weight"] = model["weight"] + 1
+    round.answer(samples=rows, rows=rows)
+"""
+
+
+@pytest.mark.slow
+def test_a_script_and_a_survey_can_be_tried(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("train.py").write_text(SCRIPT)
+    site = Site(approve=True, trusts={"alice": public_key(Path("keys"), "alice")})
+    site.offer(network_run(model=None, script="train.py", updates=None, batch_size=7), signed=True)
+    assert main(["runs", "north", "--try", "1"]) == 0
+    assert "has made one pass of the script's loop, rows 7" in capsys.readouterr().out
+
+    options = network_run(reader="owners_reader.read", schema=None, classes=["no", "yes"])
+    draft = Draft(Path("study.yaml"), options, key_file=Path("keys/alice.key")).with_fleet({})
+    site.packed["2"] = survey_submission(draft).pack()
+    site.runs["2"] = Assignment(2, "alice", "2")
+    site.check_in()
+    assert main(["runs", "north", "--try", "2"]) == 0
+    assert '"shape": [1]' in capsys.readouterr().out
+
+
 def test_one_refusal_names_all_obstacles() -> None:
     site = Site(min_count=5, requires=["secure-sum", "noise"], signed_only=True)
     refusal = site.offer(network_run(data="visits", updates=None, batch_size=2))
@@ -183,6 +213,7 @@ def test_the_advice_for_an_architecture_without_secure_sums_can_be_followed(arch
     assert {site.offer(network_run(architecture=each)) for each in advised.split(" or ")} == {""}
 
 
-def test_the_advice_for_a_robust_merger_is_to_remove_it() -> None:
-    refusal = Site(requires=["secure-sum"]).offer(network_run(algorithm="median", updates=None))
-    assert "remove 'algorithm: median'" in refusal
+@pytest.mark.parametrize("option", ["algorithm", "merger"])
+def test_the_advice_for_a_robust_merger_is_to_remove_it(option: str) -> None:
+    refusal = Site(requires=["secure-sum"]).offer(network_run(**{option: "median"}, updates=None))
+    assert f"remove '{option}" in refusal

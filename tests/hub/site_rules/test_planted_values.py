@@ -264,6 +264,24 @@ def test_no_planted_value_leaves_in_the_output_of_a_script(
     assert found_in(seen, sites.folder) == set()
 
 
+def test_the_author_of_a_script_reads_its_line_in_a_long_traceback(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    row = f"open({str(sites.folder / 'north.csv')!r}).readlines()[4]"
+    (sites.folder / "train.py").write_text(f"import yaml\nyaml.safe_load('[' + {row})\n")
+    (sites.folder / "study.yaml").write_text(
+        json.dumps(network_run(model=None, script="train.py", updates=None))
+    )
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.delenv("ROLEML_KEYS")
+    trusts = {"alice": public_key(sites.folder / "users", "alice")}
+    signed = read_submission(sites.folder / "study.yaml", key_file=sites.folder / "users/alice.key")
+    seen = sites.run(signed, {"min_count": 5, "trusts": trusts})
+    assert "[ParserError at submitted-script.py:2]" in seen.error
+    assert "zq" not in f"{seen.sent}{seen.error}"
+    assert "yaml.safe_load" in next(sites.folder.rglob("errors.log")).read_text()
+
+
 def test_the_search_finds_the_planted_values_of_a_device_without_rules(sites: Sites) -> None:
     found = found_in(sites.run(statistics(**IDENTIFIERS, min_count=1), {"min_count": 1}), sites.folder)
     assert {"zqnorth000", str(HASHES[0])} <= found

@@ -22,15 +22,19 @@ from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.store import Folder
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
+from roleml.hub.common.messages import Assignment
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.policy import Allowed, refusal_reason
 from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.library.data import read
 from roleml.library.data.loading import _join_small_batches
 from roleml.library.models.sent_weights import WEIGHTS_FOLDER, WithSentWeights
+from roleml.library.prediction.saved import model_element
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.hub.site_rules.test_planted_values import found_in, leaves_of
-from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, write_tables
+from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, statistics, write_tables
 
 READERS = """
 import csv
@@ -48,6 +52,15 @@ def diseases(path):
 
 def incomes(path):
     return columns(path, "age").astype(float), columns(path, "income")[:, 0].astype(float)
+
+def stages(path):
+    ages = columns(path, "age").astype(float) / 60
+    return ages, np.resize([1, 2] if "north" in path else [2, 3, 17], len(ages))
+
+def rare_stage(path):
+    ages, labels = stages(path)
+    labels[0] = 13
+    return ages, labels
 
 def broken(path):
     return columns(path, "patient").astype(float)
@@ -147,6 +160,8 @@ def test_a_continued_run_needs_neither_a_sample_nor_a_signature(sites: Sites, tr
         ("incomes", {}, "the mean of the target stays at this site"),
         ("readmissions", {"normalize": True}, "needs the means or categories"),
         ("diseases", {}, "the names of the classes stay at this site"),
+        ("stages", {}, ""),
+        ("rare_stage", {}, "list all of them as 'classes'"),
         ("broken", {}, "ValueError"),
     ],
 )
@@ -161,6 +176,30 @@ def test_a_survey_tells_no_value(sites: Sites, reader: str, options: Any, told: 
         formats["north"]["options"]["transforms"] = ["readers.broken"]
         with pytest.raises(CommandError, match="is not RoleML's"):
             common_format(formats)
+
+
+@pytest.mark.parametrize("reason", ["keys", "rule", "run", "none"])
+def test_a_survey_finds_the_classes_of_a_simulation_in_a_sum(
+    sites: Sites, monkeypatch: Any, reason: str
+) -> None:
+    if reason != "keys":
+        monkeypatch.delenv("ROLEML_KEYS")
+    simulated = read(["north.csv", "south.csv"], reader="readers.stages").schema.classes
+    draft = draft_of(reader="readers.stages", updates="secure-sum" if reason == "run" else None)
+    seen = sites.run(survey_submission(draft), trusting(requires=["secure-sum"] if reason == "rule" else []))
+    assert common_format(Run.read(seen.folder).result["formats"]).schema["classes"] == simulated
+    arrays = [each for each in leaves_of(seen.sent) if isinstance(each, np.ndarray)]
+    assert any(np.count_nonzero(each) == 3 for each in arrays) == (reason == "none")
+
+
+def test_a_survey_keeps_the_least_number_of_sites(sites: Sites) -> None:
+    survey = survey_submission(draft_of(reader="readers.stages"))
+    assert "needs 3 sites" in sites.run(survey, trusting(requires=[{"secure-sum": {"sites": 3}}])).reasons[0]
+
+
+def test_a_sample_suffices_if_only_the_sites_have_the_data_for_testing(sites: Sites) -> None:
+    draft = replace(draft_of(reader="readers.stages", test="later-patients"), sample=["north.csv"])
+    assert "$data:later-patients" in draft.submission().study.texts
 
 
 @pytest.mark.parametrize(
@@ -183,6 +222,35 @@ def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> Non
 
 def test_an_unsigned_run_cannot_use_the_library_as_a_reader(sites: Sites) -> None:
     assert "the reader table is not allowed" in sites.run(network_run(reader="table"), {}).reasons[0]
+
+
+def test_a_column_may_be_called_reader(sites: Sites) -> None:
+    (sites.folder / "study.yaml").write_text(json.dumps(statistics(ranges={"reader": [0, 4.5]})))
+    submission = Draft.read(sites.folder / "study.yaml", None, {}, {}).submission()
+    assert refusal_reason(sites.settings("north", {}), Assignment(1, "alice", "a"), submission) == ""
+
+
+def test_a_wildcard_allows_the_public_names_that_it_matches() -> None:
+    allowed = Allowed(["roleml.library.recorder.Metrics*"])
+    allowed("roleml.library.recorder.MetricsRecorder")
+    allowed("roleml.library.recorder.base.MetricsRecorder")
+    with pytest.raises(ValueError, match="is not allowed"):
+        allowed("roleml.library.recorder.recording.Recording")
+
+
+def test_sent_weights_are_only_data_and_a_folder_of_them_needs_trust(sites: Sites, trained: Any) -> None:
+    study = draft_of(start_from=trained).submission().study
+    for ending in (".py", ".pkl", "/pytorch_model.bin", "/modeling.py"):
+        with pytest.raises(ValueError, match="is not data"):
+            Submission.unpack(Submission.of(study, weights={"0" * 32 + ending: b""}).pack())
+    with_folder = Submission.of(study, weights={"0" * 32 + "/config.json": b"{}"})
+    assert "could name any file or code" in sites.run(with_folder, {"allow": ["pretrained"]}).reasons[0]
+
+
+def test_a_downloaded_model_cannot_name_code_for_its_submitter_to_run_and_sign() -> None:
+    stored = {"class": "torch-module", "arguments": {"trial": {"loss": "readers.broken"}}}
+    with pytest.raises(ValueError, match="names code as its default loss"):
+        model_element(stored, "torch.nn.Identity", {})
 
 
 def test_a_sampler_cannot_fill_a_batch_with_one_row() -> None:

@@ -7,7 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from roleml.library.testing.sums import add_terms, client_terms, scores_from_terms
+from roleml.library.analytics.terms import add_terms
+from roleml.library.testing.sums import client_terms, scores_from_terms
 
 REPEATS = 60
 

@@ -1,0 +1,61 @@
+"""The features of a run that a hub or site of a1609ed9 lacks. Such a machine then refuses the run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from roleml.experiments.short_form.options import FEDERATED
+from roleml.hub.at_user.object_source import OBJECTS_MODULE
+from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in
+from roleml.runs.settings import settings as values_in
+from roleml.shared.collections.nested import value_at
+
+
+def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool) -> list[str]:
+    """Return the value of `Study.needs` for a complete configuration, and its short form if it has one."""
+    roles = roles_in(config)
+    models = [value_at(role, "impl", "model") for role in roles]
+    modules = [model for model in models if value_at(model, "class") == "torch-module"]
+    is_needed = {
+        "reader": any(options.get("reader") for options in readings_in(roles)),
+        "test_only": "tester" in map(class_of, roles),
+        "weights": has_weights,
+        "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
+        "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
+        "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
+    }
+    features = [feature for feature, needed in is_needed.items() if needed]
+    features += _later_round_options(value_at(short, FEDERATED) or {})
+    if PEER in map(class_of, roles):  # the observer passes these on, also in a handwritten configuration
+        for name in ("at_least", "deadline_s"):
+            if any(options_of(role).get(name) for role in roles):
+                features.append(name)
+    return list(dict.fromkeys(features))
+
+
+def roles_in(config: Mapping[str, Any]) -> list[Any]:
+    """Return the configurations of the roles of all actors in a run."""
+    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
+    return [role for roles in actors for role in roles.values()]
+
+
+def _later_round_options(options: Mapping[str, Any]) -> Iterator[str]:
+    """Yield those options of a section `federated` that the rounds of a1609ed9 cannot honour.
+
+    Its coordinator of `server` has all options for participation, and all coordinators have `max_seconds`.
+    """
+    algorithm = value_at(options, "algorithm", "type") or options.get("algorithm")
+    if options.get("merger") is not None or str(algorithm).lower() == "krum":
+        yield "merger"
+    if options.get("architecture") is None:
+        return
+    from roleml.library.architectures import Hierarchy, Server, make_architecture  # needs NumPy
+
+    architecture = make_architecture(options["architecture"])
+    if type(architecture) is Server:
+        return
+    later = ["enough", "at_least", "deadline_s", "wait_for_lost"]
+    if isinstance(architecture, Hierarchy) or "per-round" not in architecture.supports:
+        later.append("per_round")
+    yield from (name for name in later if options.get(name) is not None)
