@@ -60,6 +60,7 @@ class PeerGroup(Peers):
         #: The peers that take part, sorted by name.
         self.members: tuple[RoleInstanceID, ...] = ()
         self._takes_part = False
+        self.__has_first_state = False
         self._turn, self._meeting = 0, ""
         self._arrival: Arrival | None = None
         self._outcome: Outcome | None = None
@@ -84,6 +85,7 @@ class PeerGroup(Peers):
             raise RuntimeError(f"{self.id} takes part in its group already; end that block first")
         if not self._turn:
             self.state = state
+            self.__has_first_state = True
         self._takes_part, self._executions = True, executions_here()
         try:
             for peer, answer in self.greet_all().items():
@@ -315,6 +317,10 @@ class PeerGroup(Peers):
             lambda: self._turn >= outcome.state_turn or not is_coming(), lambda: f"the state for {caller}"
         )
         with self.changed:
+            # A peer that was restarted since the first meeting has turn 0 again, but not the chosen state.
+            has_left_meeting = self.id in outcome.members and not is_coming()
+            if not self._turn and (has_left_meeting or not self.__has_first_state):
+                return []
             return [self.state] if self._turn >= outcome.state_turn else []
 
     # The exchange of an all-reduce: each member averages one chunk of the values, and sends it to all

@@ -10,6 +10,7 @@ import pytest
 
 from roleml.core.actor.actor import BaseActor
 from roleml.library.peers.group import PeerGroup
+from roleml.library.peers.meeting import Arrival, decide
 from tests.actors import Actors, Probe, at
 
 
@@ -41,3 +42,10 @@ def test_a_part_is_only_taken_for_this_or_a_later_operation(roles: Any) -> None:
         for when, where in ((turn - 1, meeting), (turn, "other"), (turn, meeting), (turn + 1, "next"))
     ]
     assert taken == [False, False, True, True]
+
+
+def test_a_peer_that_was_restarted_after_the_first_meeting_has_no_state_to_give(roles: Any) -> None:
+    _, peer = roles
+    outcome = decide({at(name): Arrival(name, joins=True) for name in ("a/r", "b/r")}, finished={})
+    assert outcome.in_step == [at("a/r")]
+    assert peer.call(at("a/r"), "get-state", {"outcome": outcome}) == []
