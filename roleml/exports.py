@@ -30,7 +30,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".base": ["Architecture", "FEATURES"],
         ".coordinator": ["Coordinator"],
         ".gossip": ["Gossip"],
-        ".graphs": ["neighbours_in"],
+        ".graphs": ["check_graph", "neighbours_in"],
         ".hierarchy": ["Hierarchy"],
         ".local": ["Local"],
         ".neighbourhoods": ["NeighbourQuorum"],
@@ -40,7 +40,9 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".server": ["Server"],
         ".setup": ["ClientNames", "Setup"],
         ".turns": ["Turns"],
+        "roleml.core.context": ["check_name"],
         "roleml.library.rounds.round": ["Round"],
+        "roleml.shared.errors": ["option_error"],
         "roleml.shared.options": ["Option"],
     },
     "conductor": {
@@ -121,7 +123,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
     },
     "updates": {
         ".merger": ["UnpackingMerger"],
-        ".pipeline": ["Pipeline", "size_of_update"],
+        ".pipeline": ["Pipeline", "STEPS", "size_of_update"],
         ".sender": ["Sender"],
         ".step": ["Cohort", "Stage", "Step", "Transfer"],
     },

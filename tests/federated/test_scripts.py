@@ -10,6 +10,7 @@ import pytest
 
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
+from roleml.library.rounds import pings
 
 COUNTING = """
 import os, sys
@@ -156,3 +157,14 @@ def test_scripts_of_torch_and_lightning_give_the_weights_of_the_usual_trainers()
 def test_the_failure_of_a_script_is_explained(script: str, text: str) -> None:
     with pytest.raises(HandlerError, match=text):
         train(script, clients=1)
+
+
+@pytest.mark.slow
+def test_an_absent_client_holds_up_neither_the_first_weights_nor_the_end(monkeypatch: Any) -> None:
+    monkeypatch.setattr(pings, "FIRST_PING_S", 0.1)
+    monkeypatch.setattr(pings, "BUSY_TIMEOUT_S", 0.1)
+    Path("loop.py").write_text(COUNTING.replace("sys.argv[1]", "1"))
+    absent = {"client1": {"online": [[86_400, None]]}}
+    run = federated.train(script="loop.py", clients=2, rounds=1, devices=absent, deadline_s=0.5)
+    assert run.contributions["client2"] == sum(run.contributions.values()) == 1
+    assert list(Path().glob("end-*"))

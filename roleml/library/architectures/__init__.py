@@ -13,11 +13,12 @@ from roleml.exports import export_lazily
 # `make schema` writes the rest of this file from the table in roleml/exports.py.
 
 if TYPE_CHECKING:
+    from roleml.core.context import check_name
     from roleml.library.architectures.asynchronous import Async
     from roleml.library.architectures.base import FEATURES, Architecture
     from roleml.library.architectures.coordinator import Coordinator
     from roleml.library.architectures.gossip import Gossip
-    from roleml.library.architectures.graphs import neighbours_in
+    from roleml.library.architectures.graphs import check_graph, neighbours_in
     from roleml.library.architectures.hierarchy import Hierarchy
     from roleml.library.architectures.local import Local
     from roleml.library.architectures.neighbourhoods import NeighbourQuorum
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from roleml.library.architectures.setup import ClientNames, Setup
     from roleml.library.architectures.turns import Turns
     from roleml.library.rounds.round import Round
+    from roleml.shared.errors import option_error
     from roleml.shared.options import Option
 
 __all__ = [
@@ -48,8 +50,11 @@ __all__ = [
     "Server",
     "Setup",
     "Turns",
+    "check_graph",
+    "check_name",
     "make_architecture",
     "neighbours_in",
+    "option_error",
 ]
 
 export_lazily(__name__)

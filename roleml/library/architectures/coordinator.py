@@ -6,9 +6,10 @@ import copy
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
@@ -17,19 +18,29 @@ from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
-from roleml.library.rounds.participation import Participation, why_clients_may_be_late
+from roleml.library.rounds.participation import (
+    Participation,
+    give_up_after_many_outages,
+    why_clients_may_be_late,
+)
 from roleml.library.rounds.pool import warn_that_all_failed
 from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
+from roleml.shared.added import Added
 
 #: the longest pause between two attempts at a round, while no client arrives
 _LONGEST_PAUSE_S = 64.0
 #: The deadline doubles with each attempt that all clients miss. After so many, it begins again.
 _MOST_DOUBLINGS = 12
+_DEADLINE_DOUBLED = (
+    "too few clients have met 'deadline_s', so a round is repeated with twice the time; "
+    "make 'deadline_s' larger, or 'at_least' smaller"
+)
 
 
 class Coordinator(BaseCoordinator):
@@ -40,6 +51,9 @@ class Coordinator(BaseCoordinator):
     """
 
     asks_only_pools = True
+
+    runner = Added(cast(RoundRunner, None))
+    """The `RoundRunner`, which selects the clients of each round, asks them, and waits for them."""
 
     _seeded_like = LIKE_THE_SERVER  # so that the first weights do not depend on the architecture
 
@@ -96,10 +110,9 @@ class Coordinator(BaseCoordinator):
             baselines,
             Participation(per_round, enough, at_least, deadline_s),
         )
-        self.runner = self._round_runner
-        """The part that selects the clients of each round, asks them, and waits for them."""
+        Coordinator.runner.put(self, self._round_runner)
         # a subclass may have taken an option for itself
-        given = {"updates": updates, "merger": merger, **self.runner.participation.options()}
+        given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
         self.__must_apply = [name for name in must_apply if given.get(name)]
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
@@ -252,6 +265,7 @@ class Coordinator(BaseCoordinator):
         keys = (round_key and f"{round_key}/{call}" for call in count())
         nbytes = attempt = missed_deadlines = 0
         pause_s = LOOK_EVERY_S
+        first_arrivals = self.pool.arrivals
         while True:
             self.pool.wait_for(1)
             arrivals = self.pool.arrivals
@@ -269,11 +283,14 @@ class Coordinator(BaseCoordinator):
             self._round_runner.warn_of_long_wait(this)
             if self.__is_out_of_time(spent_s + this.seconds):
                 return f"round {this.shown} has found too few clients within 'max_seconds'; see 'at_least'"
+            if self._round_runner.participation.options():
+                give_up_after_many_outages(this.shown, self.pool.arrivals - first_arrivals, this.cohort.known)
             nbytes = this.nbytes
             attempt += 1
             if this.late:
                 missed_deadlines += 1
-                self.logger.info("too few clients have met the deadline of round %d; doubling it", this.shown)
+                if self._round_runner.deadline.limited:
+                    warn_once(self.logger, _DEADLINE_DOUBLED)
                 continue
             self.pool.wait(arrivals, pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)

@@ -21,18 +21,15 @@ from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import ErrorHandlingStrategy, Message, TaskInvocation
 from roleml.library.architectures.base import Architecture
-from roleml.library.architectures.graphs import GRAPHS, neighbours_in
+from roleml.library.architectures.graphs import check_graph, neighbours_in
 from roleml.library.architectures.neighbourhoods import NeighbourQuorum
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.models.entries import Entries
-from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.parameters import validate_update
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer, messages_for
-from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.participation import Participation, answers_needed
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.quorum import AnswerCount
@@ -41,7 +38,6 @@ from roleml.library.updates.pipeline import Pipeline, size_of_update
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
 from roleml.shared.options import Option
-from roleml.shared.suggestions import did_you_mean
 from roleml.shared.units import counted
 
 PEER = "peer"
@@ -238,12 +234,8 @@ class Peer(Role):
         """Let the actor's trainer train this peer's parameters. Return its answer without the update."""
         task = self.call_task("trainer", "train2", training, {"update": self.params}, key=key)
         answer = dict(task.result())
-        if CHANGED_FROZEN in answer:
-            raise changed_frozen_error(answer[CHANGED_FROZEN], "gossip")
-        update = answer.pop("update")
-        if update is not None:  # else it has no samples, and only passes models on
-            unchecked = self.merging.entries.without_form(self.params)
-            self.params = validate_update(update, self.params, unchecked=unchecked)
+        self.params = self.merging.trained_params(answer, self.params, "gossip")
+        del answer["update"]
         return answer
 
     def _merge(
@@ -312,8 +304,7 @@ class GossipObserver(Observer):
 
     def train_round(self, this: Round) -> None:
         """Let all peers train and then average, or with `mode: push` let them take a round's turns."""
-        assert self._progress is not None
-        start = {"run": self._progress.run, "kinds": self.aggregation.entries.kinds}
+        start = {"run": self.runner.run_id, "kinds": self.aggregation.entries.kinds}
         training = {"num_epochs": self.epochs, **self.algorithm.options()}
         if self.in_rounds:
             args = {"number": this.number, "start": start}
@@ -444,15 +435,7 @@ class Gossip(Architecture):
     sends_changes = False
 
     def __post_init__(self) -> None:
-        if isinstance(self.graph, list | tuple):
-            edges = self.graph
-        else:
-            edges = [None]
-        if self.graph not in GRAPHS and not all(isinstance(e, list | tuple) and len(e) == 2 for e in edges):
-            hint = did_you_mean(str(self.graph), GRAPHS, list_all_up_to=4)
-            raise option_error(
-                "graph", f"is {self.graph!r}, not a name or edges such as [[1, 2], [2, 3]]{hint}"
-            )
+        check_graph(self.graph)
         super().__post_init__()
         if self.degree is not None and self.graph != "random":
             raise option_error("degree", "needs 'graph: random'")

@@ -9,10 +9,22 @@ from itertools import combinations
 from typing import Any
 
 from roleml.shared.errors import option_error
+from roleml.shared.suggestions import did_you_mean
 
 GRAPHS = ("ring", "torus", "complete", "random")
 
 Edge = tuple[int, int]
+
+
+def check_graph(graph: Any) -> None:
+    """Raise ValueError unless an option `graph` is ring, torus, complete, random, or a list of pairs."""
+    if isinstance(graph, list | tuple):
+        is_valid = all(isinstance(edge, list | tuple) and len(edge) == 2 for edge in graph)
+    else:
+        is_valid = graph in GRAPHS
+    if not is_valid:
+        hint = did_you_mean(str(graph), GRAPHS, list_all_up_to=4)
+        raise option_error("graph", f"is {graph!r}, not a name or edges such as [[1, 2], [2, 3]]{hint}")
 
 
 def neighbours_in(graph: Any, peers: Sequence[str], degree: int, seed: int) -> dict[str, list[str]]:

@@ -29,7 +29,7 @@ from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.secure.messages import TooFewClientsError
-from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
+from roleml.library.updates.pipeline import STEPS, Pipeline
 from roleml.library.updates.sender import Sender
 from roleml.library.updates.step import Cohort, Stage
 from roleml.shared.errors import option_error
@@ -253,7 +253,7 @@ class Root(Coordinator):
 
     def _before_rounds(self) -> None:
         super()._before_rounds()
-        if not self._waits:
+        if not self.runner.waits:
             self.upper.pool.wait_for(logger=self.logger)
 
     def state_dict(self) -> dict[str, Any]:
@@ -458,5 +458,5 @@ def _pattern_of(clients: ClientNames, name: str, members: Any) -> str:
 
 def _compression_steps(updates: Sequence[Any]) -> list[Any]:
     """Return those steps of the clients that also shrink the updates of aggregators."""
-    pairs = zip(updates, read_steps(list(updates)), strict=True)
+    pairs = zip(updates, Pipeline(list(updates)).specs, strict=True)
     return [step for step, spec in pairs if spec.name in STEPS and spec.cls.stage != Stage.CLIP]

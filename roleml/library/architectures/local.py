@@ -20,9 +20,12 @@ class LocalObserver(Observer):
 
     def train_round(self, this: Round) -> None:
         clients = self.clients()
+        if not self.runner.waits:
+            clients = self.pool.reachable() or clients
         models = self.models()
         first = self.first_params
-        trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
+        with self.pool.pinging():
+            trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
         models.update(
             (client, own) for client, own in zip(clients, trained, strict=True) if client in this.answers
         )

@@ -2,6 +2,8 @@
 
 In the older protocol, clients get the model by `apply-update`, and the aggregator's task `aggregate` calls
 their task `train`. `FLCoordinator` branches to it before a round, if one of the roles knows no other.
+One choice for the whole run would not do: clients may join later, and asking all of them at the start would
+wait for the absent ones.
 """
 
 from __future__ import annotations

@@ -11,7 +11,10 @@ from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
 from roleml.library.mergers.robust import MultiKrum, RobustMerger, models_needed_by
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
+from roleml.library.models.frozen import changed_frozen_error
+from roleml.library.models.parameters import validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
+from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.masked_sum import MaskedSum
 from roleml.library.rounds.merger_rules import conflict_with_steps
 from roleml.library.rounds.partial_sum import PartialSum
@@ -180,6 +183,22 @@ class Aggregation(ServerStep):
         runner = RoundRunner(self)
         runner.begin_round(this.number, key, waits=waits)
         return runner.train_groups(this, groups, **options)
+
+    def trained_params(self, answer: Mapping[str, Any], sent: Any, architecture: str) -> Any:
+        """Return the checked parameters in a trainer's answer to `train2`, for a peer that uses no sum.
+
+        Args:
+            sent: the parameters before the training. They are the result if the trainer has no samples.
+            architecture: a name for error messages, such as "gossip".
+
+        Raises:
+            ValueError: the update does not fit `sent`, or the training has changed frozen weights.
+        """
+        if CHANGED_FROZEN in answer:
+            raise changed_frozen_error(answer[CHANGED_FROZEN], architecture)
+        if answer["update"] is None:
+            return sent
+        return validate_update(answer["update"], sent, unchecked=self.entries.without_form(sent))
 
     def average(
         self,

@@ -100,7 +100,11 @@ class Baselines:
     ) -> dict[str, tuple[float, dict[str, float]]]:
         """Call a task that tests a model. Return the number of samples and the metrics, by actor."""
         found = {}
-        for answer in self._pool.ask(task, messages):
+        reachable = {client.actor_name for client in self._pool.reachable()}
+        messages = {client: message for client, message in messages.items() if client.actor_name in reachable}
+        with self._pool.pinging():
+            answers = list(self._pool.ask(task, messages))
+        for answer in answers:
             try:
                 size, metrics = checked_test(answer.result())
                 if size and self._scores:

@@ -22,7 +22,7 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
-from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.participation import Participation, UnreachableQuorumError
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import LONG_WAIT_S, RoundRunner
@@ -197,7 +197,14 @@ class BaseCoordinator(Role):
         else:
             unmoved = UnmovedWeights(self.model(), self._merging, self.logger)
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
-            this = train(progress)
+            try:
+                this = train(progress)
+            except UnreachableQuorumError as error:
+                if self.updates.private:
+                    raise  # the last round's epsilon would lack the attempts of this one
+                self.logger.warning("the run ends early: %s", error)
+                self._cancel_open_calls()
+                this = str(error)
             if isinstance(this, str):
                 reason = this
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
@@ -309,6 +316,8 @@ class BaseCoordinator(Role):
             self.save_checkpoint()
         else:
             self.logger.info("continuing with round %d", progress.rounds_done + 1)
+        self._round_runner.run_id = progress.run
+        self._round_runner.waits = self._waits
         self._before_rounds()
         self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
         self.__renew_stored_scores(progress)

@@ -11,6 +11,7 @@ from roleml.library.models.entries import integers_in
 from roleml.library.rounds.aggregator import Aggregator
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.participation import give_up_after_many_outages
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums, Total, checked_receipt
 from roleml.library.rounds.server_step import ServerStep
@@ -33,6 +34,8 @@ class MaskedSum(PartialSum):
         self._secure = self._updates.secure
         self._sums = sums
         self._attempts = 0
+        #: the number of receipts that were in vain, because their clients went offline
+        self._outages = 0
         self._is_complete = False
 
     def begin(self) -> None:
@@ -64,6 +67,7 @@ class MaskedSum(PartialSum):
         if self._is_complete:
             return True
         this = self.round
+        give_up_after_many_outages(this.shown, self._outages, this.cohort.known)
         if self._drop_offline_clients() and self.count < max(this.cohort.at_least, self._secure.threshold):
             return False  # the other receipts stay valid, since no secret has been shared yet
         answers = {client: dict(answer) for client, answer in this.answers.items()}
@@ -77,6 +81,7 @@ class MaskedSum(PartialSum):
             total = self._sums.add_up(receipts, at_least=min(this.cohort.at_least, len(receipts)))
         except TooFewClientsError as error:
             self._record_dropouts(error, this)
+            self._outages += len(error.lost)
             self._updates.abandoned(replace(this.cohort, clients=sorted(receipts)))
             left_early = len(receipts) < self._secure.threshold and (this.lost or this.failed)
             if error.lost and self._sums.deadline_s is not None:
@@ -110,6 +115,7 @@ class MaskedSum(PartialSum):
             del self.round.answers[client]
             self.round.lost.add(client)
             self.count -= 1
+        self._outages += len(offline)
         return bool(offline)
 
     def _record_dropouts(self, outcome: Total | TooFewClientsError, this: Round) -> None:

@@ -6,8 +6,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from roleml.shared.errors import option_error
+from roleml.shared.errors import RoleMLError, option_error
 from roleml.shared.shares import share_of
+
+#: A round gives up after so many outages of its clients: in all, and on average for each client.
+_MOST_OUTAGES = 500
+_MOST_OUTAGES_PER_CLIENT = 5
+
+
+class UnreachableQuorumError(RoleMLError):
+    """Clients come and go, but `at_least` of them are never online together. This ends the run."""
 
 
 @dataclass(frozen=True)
@@ -84,6 +92,15 @@ def answers_needed(option: int | float, asked: int) -> int:
     if isinstance(option, float):
         return share_of(asked, option, up=True)
     return option
+
+
+def give_up_after_many_outages(shown_round: int, outages: int, clients: int) -> None:
+    """Raise UnreachableQuorumError if a round has outlasted so many outages that it will hardly succeed."""
+    if outages >= max(_MOST_OUTAGES, _MOST_OUTAGES_PER_CLIENT * clients):
+        raise UnreachableQuorumError(
+            f"round {shown_round} needs more clients at the same time than are online, and has given up "
+            f"after {outages} outages; make 'at_least' smaller, which is half of the cohort by default"
+        )
 
 
 def require_count_or_share(name: str, value: Any) -> None:

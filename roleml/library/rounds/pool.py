@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from weakref import WeakKeyDictionary
 
 from roleml.core.context import RoleInstanceID
@@ -12,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.backend import Messages
+from roleml.library.rounds.pings import Pings
 from roleml.library.rounds.presence import CLIENT, Clients
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
@@ -39,6 +41,24 @@ class ClientPool(Clients):
         self._open: WeakKeyDictionary[Answers, None] = WeakKeyDictionary()
         self._open_lock = threading.Lock()
         self._listeners: list[Callable[[RoleInstanceID], object]] = []
+        self._pings = Pings(role)
+        self._is_pinging = False
+
+    @contextmanager
+    def pinging(self) -> Iterator[None]:
+        """Within a block, let calls without a time limit give up the clients that do not reply to a ping.
+
+        This ends the wait for a client whose outage is hidden from presence. A busy client is waited for.
+        """
+        self._is_pinging = True
+        try:
+            yield
+        finally:
+            self._is_pinging = False
+
+    def reachable(self) -> list[RoleInstanceID]:
+        """Return the `online` clients, without those that `pinging` has given up and that stay silent."""
+        return self._pings.reachable(self.online())
 
     def add_listener(self, listener: Callable[[RoleInstanceID], object]) -> None:
         """Call a function with each client whose presence has changed. It runs in the member handler."""
@@ -150,6 +170,11 @@ class _PoolAnswers(Answers):
         if change in ("lost", "back"):
             for name in sorted(self._other_roles - {client.instance_name}):
                 super().record(RoleInstanceID(client.actor_name, name), change)
+
+    def until(self, deadline: Deadline, needed: int | None = None) -> Iterator[Answer]:
+        if self._pool._is_pinging and deadline.timeout_s is None and not self._waits:
+            return self._pool._pings.answers(self)
+        return super().until(deadline)
 
     def _known_away(self) -> set[RoleInstanceID]:
         return self._pool.away()

@@ -73,6 +73,8 @@ class RoundRunner:
 
     def __init__(self, aggregation: SumFactory, participation: Participation | None = None) -> None:
         self.participation = participation or Participation()
+        self.run_id = ""
+        """An identifier of a coordinator's current run, which stays the same after a restart."""
         self.waits = False
         """True if the current round waits for clients that are offline."""
         self.deadline = RoundDeadline(self.participation.deadline_s)

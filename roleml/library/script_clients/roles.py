@@ -10,7 +10,6 @@ from typing import Any
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
-from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.schedules import Schedule
@@ -19,6 +18,7 @@ from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary
 from roleml.library.rounds.round import Round
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.deadline import Deadline
 
 
 @wraps(Script, updated=())
@@ -94,23 +94,31 @@ class ScriptCoordinator(FLCoordinator):
         self._reported: dict[str, Any] = {}
         while isinstance(model := self.model(), Weights) and not model.kinds:
             self._clients.wait_for(1, self.logger)
-            for answer in self._ask_for("get-first-weights", Message({}, {}), 1):
-                first = answer.result()
+            first = self._fetch_first_weights()
+            if first is not None:
                 model.params, model.kinds = model.params or first["params"], first["kinds"]
         result = super()._run(rounds, clients)
-        for answer in self._ask_for(
-            "finish", Message({}, {"update": self._merging.sent(model.get_params())})
-        ):
-            try:
-                answer.result()
-            except RoleInteractionError as error:
-                self.logger.warning("after the last round, %s", error)
+        message = Message({}, {"update": self._merging.sent(model.get_params())})
+        with self._clients.pinging():  # no deadline, since the rest of a script may take any time
+            for answer in self._clients.ask("finish", dict.fromkeys(self._clients.online(), message)):
+                if answer.error is not None and not answer.lost:
+                    self.logger.warning("after the last round, %s", answer.error)
         return {**self._reported, **(result or {})}
 
-    def _ask_for(self, task: str, message: Message, most: int | None = None) -> list[Any]:
-        """Call a task of the clients that are online, and return the answers of those that stay so."""
-        messages = dict.fromkeys(self._clients.online()[:most], message)
-        return [answer for answer in self._clients.ask(task, messages) if not answer.lost]
+    def _fetch_first_weights(self) -> Any:
+        """Return a client's answer to `get-first-weights`, or None if all are lost.
+
+        The first client is asked, and after each deadline one more.
+        """
+        unasked = self._clients.online()
+        with self._clients.calls("get-first-weights") as calls:
+            while unasked or calls.pending:
+                if unasked:
+                    calls.ask({unasked.pop(0): Message({}, {})})
+                for answer in calls.until(Deadline(self.deadline.seconds)):
+                    if not answer.lost:
+                        return answer.result()
+        return None
 
     def _test(self, this: Round) -> None:
         super()._test(this)

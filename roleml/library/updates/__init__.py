@@ -10,10 +10,20 @@ from roleml.exports import export_lazily
 
 if TYPE_CHECKING:
     from roleml.library.updates.merger import UnpackingMerger
-    from roleml.library.updates.pipeline import Pipeline, size_of_update
+    from roleml.library.updates.pipeline import STEPS, Pipeline, size_of_update
     from roleml.library.updates.sender import Sender
     from roleml.library.updates.step import Cohort, Stage, Step, Transfer
 
-__all__ = ["Cohort", "Pipeline", "Sender", "Stage", "Step", "Transfer", "UnpackingMerger", "size_of_update"]
+__all__ = [
+    "STEPS",
+    "Cohort",
+    "Pipeline",
+    "Sender",
+    "Stage",
+    "Step",
+    "Transfer",
+    "UnpackingMerger",
+    "size_of_update",
+]
 
 export_lazily(__name__)

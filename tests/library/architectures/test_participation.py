@@ -13,7 +13,7 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.validation import validate
-from roleml.library.architectures import Turns
+from roleml.library.architectures import Coordinator, Turns
 from roleml.runs.contributions import count_contributions, describe_imbalance
 from roleml.simulation import run
 from tests.library.architectures.absent import (
@@ -53,6 +53,10 @@ BY_HAND = [
     ("async push", {"seconds": (10, 23, 500), "max_seconds": 40, "rounds": 99}, [(23, "112"), (23, "112")]),
     ("async", {"seconds": (10, 23, 500), "deadline_s": 15}, [(30, "111")] * 2),
     ("async", {"seconds": (30,), "deadline_s": 20}, [(20 + 30, "1")] * 2),
+    # Round 1 begins at 11 s. Its ping is sent after 60 s, and has 600 s. Round 2 begins with a ping of 5 s.
+    ("local", {**HIDDEN, "seconds": (10, 10, 23)}, [(60 + 600, "13"), (5 + 23, "13")]),
+    ("local", {**HIDDEN, "seconds": (10, 10), "online": {2: [[673, None]]}}, [(660, "1"), (2 + 10, "12")]),
+    ("local", {"seconds": (10, 900)}, [(900, "12")] * 2),
     ("push", {**HIDDEN, "seconds": (10, 10, 23)}, [(23, "113"), (23, "113")]),
 ]
 
@@ -115,6 +119,40 @@ def test_validation_at_the_clients_does_not_pause_an_asynchronous_run(name):
 def test_a_long_wait_names_the_options():
     outcome = simulate("hierarchy", **HIDDEN)
     assert sum("'deadline_s'" in text for text in outcome.warnings) == 1
+
+
+def test_the_baselines_wait_for_a_slow_client_and_not_for_an_absent_one():
+    devices = {"client2": {"online": [[DAY_S, None]]}, "client3": {"seconds": {"train-alone": 900}}}
+    outcome = simulate("server", clients=3, devices=devices, deadline_s=20, baselines=True)
+    rows = outcome.result["baselines"]["clients"]
+    assert [name for name, row in rows.items() if "local" in row] == ["client1", "client3"]
+    assert outcome.seconds < 2000
+
+
+def test_a_doubled_deadline_is_a_warning():
+    outcome = simulate(ARCHITECTURES["hierarchy"], deadline_s=12)
+    assert sum("twice the time" in text for text in outcome.warnings) == 1
+
+
+@pytest.mark.parametrize("name", ["server", "hierarchy"])
+def test_a_run_ends_with_its_model_if_the_clients_of_a_secure_sum_are_never_online_together(name):
+    shifts = {
+        client: [[0, 15], *([start, start + 100] for start in range(200 * client, 120_000, 600))]
+        for client in (1, 2, 3)
+    }
+    architecture = kind(name, aggregators=1) if name == "hierarchy" else ARCHITECTURES[name]
+    outcome = simulate(architecture, (10, 10, 10), shifts, updates="secure-sum", deadline_s=200, at_least=3)
+    assert rounds_of(outcome) == [(10, "123")]
+    assert any("round 2 needs more clients at the same time" in text for text in outcome.warnings)
+    assert (outcome.run.folder / "model.npz").exists()
+
+
+def test_a_subclass_keeps_its_own_attribute_runner():
+    class Own(Coordinator):
+        def runner(self):
+            return "own"
+
+    assert Own().runner() == "own"
 
 
 def own_models(outcome):
