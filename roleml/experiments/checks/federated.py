@@ -193,7 +193,7 @@ class _CoordinatorCheck:
             if cohort.at_least < krum.least:
                 text = (
                     f"{cls.__name__} needs {krum.least} models to tolerate {krum.f} bad ones, and a round "
-                    f"may end with {cohort.at_least}; select enough, and write 'at_least: {krum.least}'"
+                    f"may end with {cohort.at_least}; select so many, and write 'at_least: {krum.least}'"
                 )
                 self._error(self._coordinator, text, "at_least")
                 return False

@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.architectures.base import Architecture
+from roleml.library.architectures.gossip import Gossip
+from roleml.library.architectures.hierarchy import Hierarchy
 from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
 from roleml.library.mergers.robust import RobustMerger, least_models, merger_factory
@@ -29,6 +31,8 @@ UPDATES: dict[str, list[Any]] = {
 """The names that stand for several steps."""
 #: mergers that can be named as the algorithm
 ROBUST = ("median", "trimmed-mean", "krum")
+#: the name of the default merger, the weighted mean
+AVERAGE = "average"
 
 
 class Method(NamedTuple):
@@ -86,7 +90,7 @@ def merging_of(plan: Plan) -> dict[str, Any]:
     elif name in ROBUST:
         plan.refuse({"merger"}, f"with the algorithm {name}, which is a merger itself")
         merging["merger"] = spec
-    if plan.options.merger is not None:
+    if plan.options.merger not in (None, AVERAGE):
         merging["merger"] = _parse_merger(plan)
     return merging
 
@@ -95,9 +99,10 @@ def _parse_merger(plan: Plan) -> Any:
     """Return the normalised training option `merger`. Raises ValueError unless it makes a robust merger."""
     name, spec = _parse_typed_option(plan, "merger")
     if name not in ROBUST and "." not in name:
-        raise option_error(
-            "merger", f"is {name!r}, which is unknown{did_you_mean(name, ROBUST, list_all_up_to=5)}"
-        )
+        hint = did_you_mean(name, [AVERAGE, *ROBUST], list_all_up_to=5)
+        if name in ("mean", "weighted-average", AVERAGE):
+            hint = f"; write {AVERAGE!r} for the weighted mean"
+        raise option_error("merger", f"is {name!r}, which is unknown{hint}")
     cls = as_definition(name)
     if not (isinstance(cls, type) and issubclass(cls, RobustMerger)):
         raise option_error("merger", f"is {name}; write a subclass of RobustMerger, or a name such as median")
@@ -120,7 +125,8 @@ def participation_options(plan: Plan, architecture: Architecture, steps: list[An
         minimum = 1  # the library's architectures know the size of their own sums
         if not isinstance(architecture, tuple(ARCHITECTURES.values())):
             minimum = least_models(merging_of(plan).get("merger"))
-        participation.require_possible(plan.clients, minimum)
+        if not isinstance(architecture, Hierarchy | Gossip):  # their shares are of groups or neighbours
+            participation.require_possible(plan.clients, minimum)
     make_merger = merger_factory(merging_of(plan).get("merger"))
     if make_merger is not None:
         conflict = conflict_with_steps(type(make_merger()), Pipeline(steps))

@@ -22,6 +22,7 @@ from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import size_of_update
+from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 from roleml.shared.options import Option
 from roleml.shared.shares import share_of
@@ -162,6 +163,7 @@ class BufferedServer(Coordinator):
         """Keep `concurrency` clients training until `size` updates have arrived, or nobody else can train."""
         total = self.aggregation.begin(self.model(), this.number)
         self.turns.resume()
+        wait = Deadline()
         while total.count < size:
             arrivals = self.pool.arrivals
             chosen = self.turns.draw(concurrency - self.turns.busy, draws)
@@ -172,7 +174,13 @@ class BufferedServer(Coordinator):
             elif self.turns.is_stalled():
                 if not (0 < total.count < self.least and self.pool.away() & self.pool.all()):
                     break
-                self.pool.wait_for_return(arrivals)  # a robust merger needs further clients
+                # a robust merger needs further clients
+                absences = self._round_runner.absences
+                if absences.is_out_of_time():
+                    this.lost |= self.pool.away()
+                    total.discard_updates()
+                    break
+                absences.wait(this.shown, arrivals, wait.waited_s)
         if total.count < self.aggregation.fewest_updates(robustly=False):
             total.discard_updates()
         return total

@@ -20,6 +20,7 @@ from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.participation import (
     Participation,
+    UnreachableQuorumError,
     give_up_after_many_outages,
     why_clients_may_be_late,
 )
@@ -32,6 +33,7 @@ from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
+from roleml.shared.deadline import Deadline
 
 #: the longest pause between two attempts at a round, while no client arrives
 _LONGEST_PAUSE_S = 64.0
@@ -119,7 +121,7 @@ class Coordinator(BaseCoordinator):
         self.__cancel_turns: list[Callable[[], object]] = []
         self.__current_round: Round | None = None
         #: the round that was trained during the clients' last test, and the function that loads its models
-        self.__trained_ahead: tuple[Round | str, Callable[[], None]] | None = None
+        self.__trained_ahead: tuple[Round | UnreachableQuorumError, Callable[[], None]] | None = None
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
@@ -233,7 +235,11 @@ class Coordinator(BaseCoordinator):
 
         def train_ahead() -> None:
             load_tested_models = self._snapshot_models()
-            following = self.__train_until_merged(this.number + 1, this.cohort.rounds, spent_s)
+            following: Round | UnreachableQuorumError
+            try:
+                following = self.__train_until_merged(this.number + 1, this.cohort.rounds)
+            except UnreachableQuorumError as error:
+                following = error  # the round that is being tested still counts
             self.__trained_ahead = (following, self._snapshot_models())
             load_tested_models()
 
@@ -246,19 +252,22 @@ class Coordinator(BaseCoordinator):
         params = copy.deepcopy(self.model().get_params())
         return lambda: self.model().set_params(params)
 
-    def __next_round(self, progress: Progress, rounds: int) -> Round | str:
-        """Train the next round, unless that was done during a test. Return it, or why the run ends."""
+    def __next_round(self, progress: Progress, rounds: int) -> Round:
+        """Train the next round, unless that was done during a test, and return its record."""
         if self.__trained_ahead is None:
-            return self.__train_until_merged(progress.rounds_done, rounds, progress.seconds)
+            return self.__train_until_merged(progress.rounds_done, rounds)
         this, load_models = self.__trained_ahead
         self.__trained_ahead = None
+        if isinstance(this, UnreachableQuorumError):
+            raise this
         load_models()
         return this
 
-    def __train_until_merged(self, number: int, rounds: int, spent_s: float) -> Round | str:
+    def __train_until_merged(self, number: int, rounds: int) -> Round:
         """Call `train_round`, and again while absent clients leave it without any update.
 
-        Return the round, or why the run ends. `spent_s` is the duration of all earlier rounds.
+        Raises:
+            UnreachableQuorumError: that lasts until `max_seconds`, or for too many outages.
         """
         began_s = time.perf_counter()
         round_key = self._round_key(number)
@@ -267,7 +276,7 @@ class Coordinator(BaseCoordinator):
         pause_s = LOOK_EVERY_S
         first_arrivals = self.pool.arrivals
         while True:
-            self.pool.wait_for(1)
+            self.__wait_for_any_client(number + 1)
             arrivals = self.pool.arrivals
             stretch = 2 ** (missed_deadlines % _MOST_DOUBLINGS)
             self._round_runner.begin_round(number, keys, waits=self._waits, attempt=attempt, stretch=stretch)
@@ -281,8 +290,7 @@ class Coordinator(BaseCoordinator):
             if this.failed and not (this.lost or this.late):
                 raise this.failure(this.cohort.known) from this.first_error
             self._round_runner.warn_of_long_wait(this)
-            if self.__is_out_of_time(spent_s + this.seconds):
-                return f"round {this.shown} has found too few clients within 'max_seconds'; see 'at_least'"
+            self._round_runner.absences.require_time_left(this.shown)
             if self._round_runner.participation.options():
                 give_up_after_many_outages(this.shown, self.pool.arrivals - first_arrivals, this.cohort.known)
             nbytes = this.nbytes
@@ -296,6 +304,18 @@ class Coordinator(BaseCoordinator):
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
             if self.pool.arrivals != arrivals:
                 pause_s = LOOK_EVERY_S
+
+    def __wait_for_any_client(self, shown_round: int) -> None:
+        """Wait until a client is online. Raises UnreachableQuorumError if none is before `max_seconds`."""
+        absences = self._round_runner.absences
+        wait = Deadline()
+        arrivals = self.pool.arrivals
+        while self.pool.all() and self.pool.all() <= self.pool.away():
+            absences.require_time_left(shown_round)
+            wait.report(self.logger, "round %d is waiting for clients to return", shown_round)
+            absences.wait(shown_round, arrivals, wait.waited_s)
+            arrivals = self.pool.arrivals
+        self.pool.wait_for(1)
 
     def __attempt_round(self, number: int, rounds: int, nbytes: int) -> Round:
         """Call `train_round` once, and return its record. `nbytes` were sent in earlier attempts."""
@@ -312,7 +332,26 @@ class Coordinator(BaseCoordinator):
                 else:
                     this.failed[answer.client] = str(answer.error)
                     this.first_error = this.first_error or answer.error
+            if this.asked - this.empty and not (this.lost or this.late or this.failed):
+                self.__handle_discarded_updates(this)
         return this
+
+    def __handle_discarded_updates(self, this: Round) -> None:
+        """Let a round whose clients were too few for a model count the offline ones as lost, and so repeat.
+
+        Raises:
+            ValueError: the first round has had enough clients, but in groups that are all too small.
+        """
+        shortfall = self._round_runner.shortfall
+        offline = self.pool.away() & self.pool.all()
+        had_enough = not offline or len(this.asked) >= self.aggregation.fewest_updates()
+        if shortfall and had_enough and not this.number:
+            raise ValueError(
+                f"the first round of {type(self).__name__} has merged no update: {shortfall}. "
+                "Give 'train_groups' larger groups, or remove the merger"
+            )
+        if shortfall or self._round_runner.participation.options():
+            this.lost |= offline
 
     def __lacks_clients(self, this: Round, arrivals: int) -> bool:
         """Return True if a round has merged nothing because its clients were absent, late or broken.
@@ -326,7 +365,9 @@ class Coordinator(BaseCoordinator):
         if this.asked:
             return bool(this.late)
         has_used_ask = self.__errors is None
-        return not has_used_ask and (not self.pool.online() or self.pool.arrivals != arrivals)
+        if has_used_ask:
+            return False
+        return bool(this.late) or not self.pool.online() or self.pool.arrivals != arrivals
 
     def __is_out_of_time(self, spent_s: float) -> bool:
         """Return True if rounds of this total duration have reached the option `max_seconds`."""

@@ -11,6 +11,8 @@ from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.setup import ClientNames, Setup
+from roleml.shared.errors import option_error
+from roleml.shared.shares import share_of
 
 
 class Server(Architecture):
@@ -24,6 +26,12 @@ class Server(Architecture):
         else:
             cls = "coordinator"
         of_others = {"epochs": None, "merger": None, "optimizer": None}
+        share = setup.per_round
+        names = setup.clients.names
+        if isinstance(share, float) and names is not None and not share_of(len(names), share):
+            raise option_error(
+                "per_round", f"is {share}, which is none of {len(names)} clients; write 1 or more"
+            )
         server = {
             "client-selector": "random-selector",
             "configurator": setup.role("configurator", num_epochs=setup.options["epochs"]),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import math
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from roleml.library.algorithms import saved_state
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
+from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
@@ -25,7 +27,7 @@ from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
 from roleml.library.rounds.participation import Participation, UnreachableQuorumError
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.runner import LONG_WAIT_S, RoundRunner
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
@@ -197,6 +199,7 @@ class BaseCoordinator(Role):
         else:
             unmoved = UnmovedWeights(self.model(), self._merging, self.logger)
         while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
+            self._round_runner.absences.limit(self.__time_left_s(progress))
             try:
                 this = train(progress)
             except UnreachableQuorumError as error:
@@ -322,6 +325,14 @@ class BaseCoordinator(Role):
         self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
         self.__renew_stored_scores(progress)
         return progress
+
+    def __time_left_s(self, progress: Progress) -> float:
+        """Return the time after which the next round stops waiting for absent clients, and the run ends."""
+        if self.goal.max_seconds is None or self.updates.private:  # epsilon counts only complete rounds
+            return math.inf
+        if not progress.rounds_done:  # the clients may still be starting, and there is no result yet
+            return max(self.goal.max_seconds, LONG_WAIT_S)
+        return self.goal.max_seconds - progress.seconds
 
     def __renew_stored_scores(self, progress: Progress) -> None:
         """Measure the best rounds again, if another version of RoleML has stored them."""

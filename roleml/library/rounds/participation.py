@@ -15,7 +15,7 @@ _MOST_OUTAGES_PER_CLIENT = 5
 
 
 class UnreachableQuorumError(RoleMLError):
-    """Clients come and go, but `at_least` of them are never online together. This ends the run."""
+    """A round gives up, since fewer than `at_least` clients are online together. This ends the run."""
 
 
 @dataclass(frozen=True)
@@ -76,10 +76,16 @@ class Participation:
         if isinstance(self.per_round, int) and self.per_round > members:
             raise option_error("per_round", f"is {self.per_round}, and {holder} has only {members} clients")
         cohort = self.cohort_size(members)
+        enough = self.quorum_sizes(cohort)[0]
         for name, value in (("enough", self.enough), ("at_least", self.at_least)):
             if isinstance(value, int) and value > cohort:
                 raise option_error(name, f"is {value}, and {holder} asks only {cohort} in a round")
-        for name, allowed in (("per_round", cohort), ("enough", self.quorum_sizes(cohort)[0])):
+        if self.at_least is not None and answers_needed(self.at_least, cohort) > enough:
+            raise option_error(
+                "at_least",
+                f"is {self.at_least}, and 'enough' ends a round of {holder} with {enough}; lower it",
+            )
+        for name, allowed in (("per_round", cohort), ("enough", enough)):
             if name in self.options() and allowed < minimum:
                 raise option_error(
                     name,

@@ -16,6 +16,7 @@ from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.compat import declared
 from roleml.library.mergers.server import ServerOptimizer
+from roleml.library.rounds.absences import LONG_WAIT_S, Absences
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.deadline import RoundDeadline
@@ -37,9 +38,7 @@ Group = tuple[Any, Collection[RoleInstanceID]]
 
 #: the clients' task
 TRAIN = "train2"
-#: A round that waits longer than this for absent clients causes a warning.
-LONG_WAIT_S = 600.0
-#: A client that takes so many times as long as the fastest one counts as absent for that warning.
+#: A client that takes so many times as long as the fastest one counts as absent for `Absences`.
 _ABSENT_FACTOR = 20
 _WAITING_OPTIONS = ("enough", "at_least", "deadline_s")
 
@@ -88,7 +87,9 @@ class RoundRunner:
         self._draws = random.Random(0)
         self._cohort: list[RoleInstanceID] | None = None
         self._fastest_s = math.inf
-        self._has_warned = False
+        self.absences = Absences(self._role, self._pool)
+        self.shortfall = ""
+        """Why the current round has discarded the updates of a group that was too small, or ""."""
 
     def begin_round(
         self,
@@ -115,6 +116,7 @@ class RoundRunner:
         self._retry = {"attempt": attempt, "stretch": stretch}
         self._draws = random.Random(f"{self._role.ctx.seed}/{self._role.id}/{number}/{attempt}")
         self._cohort = None
+        self.shortfall = ""
         if self.participation.deadline_s is not None:
             self.deadline = RoundDeadline(self.participation.deadline_s * stretch)
         if self.aggregation.sums is not None:
@@ -173,6 +175,8 @@ class RoundRunner:
                 del answer  # with its update, before the next one is decoded
             if quorum.reached:
                 return
+            if total.round.waited_s >= LONG_WAIT_S:
+                self.absences.require_time_left(total.round.shown)
             clients = select_further()
 
     def train_groups(self, this: Round, groups: Sequence[Group], **options: Any) -> list[PartialSum]:
@@ -195,7 +199,7 @@ class RoundRunner:
             if self.participation.per_round is not None:
                 groups = [(params, sorted(cohort.intersection(clients))) for params, clients in groups]
         size = sum(len(clients) for _, clients in groups)
-        enough, at_least = self._quorum_among(size)
+        enough, at_least = self._quorum_among([client for _, clients in groups for client in clients], this)
         # with fewer answers, it could be that no group has enough for its merger or secure sum
         enough = max(enough, len(groups) * (self._fewest_updates() - 1) + 1)
         sums = self._begin_sums(this, groups, size, enough, at_least)
@@ -249,7 +253,7 @@ class RoundRunner:
     def select(self, selector: Selector, quorum: Quorum) -> list[RoleInstanceID]:
         """Let a selector draw the clients that a quorum still needs. If none is available, wait for one."""
         self.warn_of_long_wait(quorum.total.round)
-        return select_from_pool(selector, quorum, self._role.logger, waits=self.waits)
+        return select_from_pool(selector, quorum, self._role.logger, self.absences, waits=self.waits)
 
     def _begin_sums(
         self, this: Round, groups: Sequence[Group], size: int, enough: int, at_least: int
@@ -287,7 +291,11 @@ class RoundRunner:
             self.reach_quorum(quorum, select() or [], select, lambda clients: dict.fromkeys(clients, options))
             quorum.late.leave_behind(quorum.answers, sums.round)
         fewest = self._fewest_updates()
-        if len(sums.sums) > 1 and any(0 < total.count < fewest for total in sums.sums):
+        too_few = [total.count for total in sums.sums if 0 < total.count < fewest]
+        if too_few:
+            self.shortfall = (
+                f"the merger or secure sum needs {fewest} updates, and a group has {max(too_few)}"
+            )
             text = f"a group keeps its model, since the merger or secure sum needs {fewest} updates"
             warn_once(self._role.logger, text)
         sums.discard_insufficient(fewest)
@@ -306,10 +314,24 @@ class RoundRunner:
         """Return the number of clients that a round asks if enough are available."""
         return self.participation.cohort_size(len(self._pool.all()), self._fewest_updates())
 
-    def _quorum_among(self, asked: int) -> tuple[int, int]:
-        """Return `enough` and `at_least` for a call of `asked` clients, which may be a part of the cohort."""
-        enough = self.participation.quorum_sizes(max(asked, self._cohort_size()))[0]
-        return enough, self.participation.quorum_sizes(asked)[1]
+    def _quorum_among(self, called: Collection[RoleInstanceID], this: Round) -> tuple[int, int]:
+        """Return `enough` and `at_least` for a call of some clients, which may be a part of the cohort.
+
+        A part that is smaller than the round's `at_least` is one of several calls, as in sequential training.
+        It outlasts the deadline only if the round could not reach a given `at_least` without it.
+        """
+        participation = self.participation
+        size = len(called)
+        enough, round_at_least = participation.quorum_sizes(max(size, self._cohort_size()))
+        if not participation.options() or size >= max(round_at_least, 2):
+            return enough, min(participation.quorum_sizes(size)[1], max(size, 1))
+        others = set(self._cohort or self.available()).difference(called)
+        if not others:
+            return enough, participation.quorum_sizes(size)[1]
+        if participation.at_least is None:
+            return enough, 0
+        possible = others.difference(this.late, this.lost, this.failed).union(this.answers)
+        return enough, min(max(round_at_least - len(possible), 0), size)
 
     # other tasks
 
@@ -336,7 +358,7 @@ class RoundRunner:
                 gets the arg `key`, for the tasks that it calls in turn.
         """
         applied_options(self._role).update(_WAITING_OPTIONS)
-        quorum = quorum or AnswerCount(*self._quorum_among(len(messages)))
+        quorum = quorum or AnswerCount(*self._quorum_among(messages, this))
         key = "" if replay == "never" else self.next_key()
         if replay == "nested":
             messages = _with_args(messages, key=key)
@@ -397,16 +419,7 @@ class RoundRunner:
 
     def warn_of_long_wait(self, this: Round) -> None:
         """Log once which options would help, if a round has waited long for absent clients."""
-        if self._has_warned or this.waited_s < LONG_WAIT_S:
-            return
-        self._has_warned = True
-        self._role.logger.warning(
-            "round %d has waited %.0f minutes for devices that are offline or very slow. To go on without "
-            "them, set 'deadline_s' or 'enough', and not 'wait_for_lost'. If most devices are offline, "
-            "'per_round' or 'at_least' has to be small",
-            this.shown,
-            this.waited_s / 60,
-        )
+        self.absences.warn_if_long(this.shown, this.waited_s)
 
 
 def _with_args(messages: Messages, **args: Any) -> Messages:

@@ -8,18 +8,17 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.rounds.absences import Absences
 from roleml.library.rounds.grouped_sums import GroupedSums
-from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.quorum import Quorum
 from roleml.shared.deadline import Deadline
-from roleml.shared.waiting import poll_s
 
 #: A function that draws clients. It gets the args of the service `select-client`, such as `count`.
 Selector = Callable[[Mapping[str, Any]], list[RoleInstanceID]]
 
 
 def select_from_pool(
-    selector: Selector, quorum: Quorum, logger: logging.Logger, *, waits: bool
+    selector: Selector, quorum: Quorum, logger: logging.Logger, absences: Absences, *, waits: bool
 ) -> list[RoleInstanceID]:
     """Let a selector draw the clients that a round still needs. If none is available, wait for one.
 
@@ -27,6 +26,7 @@ def select_from_pool(
 
     Raises:
         RuntimeError: too many clients have failed.
+        UnreachableQuorumError: the run has reached `max_seconds` while no client was available.
     """
     deadline = Deadline()
     pool = quorum.pool
@@ -61,7 +61,11 @@ def select_from_pool(
             raise this.failure(len(pool.all())) from this.first_error
         deadline.report(logger, "round %d is waiting for clients to return", this.shown)
         needs_arrival = not (waits or quorum.late.open.missing) and pool.all() - done <= pool.away()
-        pool.wait(arrivals, poll_s(LOOK_EVERY_S) if needs_arrival else LOOK_EVERY_S)
+        if needs_arrival:
+            absences.require_time_left(this.shown)
+            absences.wait(this.shown, arrivals, this.waited_s + deadline.waited_s)
+        else:
+            pool.wait(arrivals)
 
 
 def select_from_groups(sums: GroupedSums, quorum: Quorum, draws: random.Random) -> list[RoleInstanceID]:

@@ -48,7 +48,7 @@ def test_a_round_must_end_with_as_many_models_as_krum_needs() -> None:
     assert found(krum(1), clients=6, at_least=5) == []
     assert found(krum(1), clients=6, at_least=4) == [
         "error coordinator.options.at_least: MultiKrum needs 5 models to tolerate 1 bad ones, and a round "
-        "may end with 4; select enough, and write 'at_least: 5'"
+        "may end with 4; select so many, and write 'at_least: 5'"
     ]
 
 

@@ -59,6 +59,16 @@ class TwoModels(Observer):
             self.models().update(dict.fromkeys(group, params))
 
 
+class Cyclic(Coordinator):
+    """Passes one model from client to client."""
+
+    def train_round(self, this):
+        params = self.model().get_params()
+        for client in self.clients():
+            (params,) = self.train_groups(this, [(params, [client])])
+        self.model().set_params(params)
+
+
 class ByHand(Coordinator):
     """Takes the model of the last client that answers, and so ignores most options."""
 
@@ -91,6 +101,7 @@ ARCHITECTURES = {
     "server": "server",
     "own": OWN,
     "clusters": kind(OWN, role="TwoModels"),
+    "cyclic": kind(OWN, role="Cyclic"),
     "hierarchy": kind("hierarchy", aggregators=2),
     "async": kind("async", buffer=1),
     "gossip": kind("gossip", graph="complete"),

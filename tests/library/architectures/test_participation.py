@@ -46,6 +46,9 @@ BY_HAND = [
     ("server own gossip", {"deadline_s": 22, "at_least": 3}, [(44, "1234")] * 2),
     ("server own hierarchy ring", {**HIDDEN, "deadline_s": 70}, [(70, "13456")] * 2),
     ("clusters", {**HIDDEN, "deadline_s": 70}, [(70 + 60, "13456")] * 2),
+    ("cyclic", {"enough": 3, "at_least": 2}, [(210, ALL)] * 2),
+    ("cyclic", {**HIDDEN, "deadline_s": 35}, [(10 + 30 + 4 * 35, "13")] * 2),
+    ("cyclic", {"deadline_s": 25, "at_least": 3}, [(10 + 20 + 3 * 25 + 60, "126")] * 2),
     # the outage shows after 16 s, and then the client has 60 s to return
     ("server own hierarchy ring", LEAVES, [(15 + 16 + 60, "13456"), (60, "13456")]),
     ("server own hierarchy ring", {**LEAVES, "wait_for_lost": True}, [(1000, ALL), (60, ALL)]),
@@ -147,6 +150,34 @@ def test_a_run_ends_with_its_model_if_the_clients_of_a_secure_sum_are_never_onli
     assert (outcome.run.folder / "model.npz").exists()
 
 
+@pytest.mark.parametrize(
+    ("name", "gone", "options"),
+    [
+        ("server", "23", {}),
+        ("own", "23", {"outages": "hidden"}),
+        ("hierarchy", "123", {}),
+        ("async", "3", {"merger": "median"}),
+    ],
+)
+def test_max_seconds_ends_a_round_whose_clients_never_return(name, gone, options):
+    online = {int(number): [[0, 15]] for number in gone}
+    architecture = OWN if name == "own" else name
+    outcome = simulate(architecture, (10, 10, 10), online, deadline_s=100, max_seconds=1000, **options)
+    assert rounds_of(outcome) == [(10, "123")]
+    assert 1000 <= outcome.seconds < 1300
+    for warning in ("round 2 has waited 10 minutes", "too few clients within 'max_seconds'"):
+        assert any(warning in text for text in outcome.warnings)
+
+
+def test_a_run_stops_if_all_groups_are_too_small_for_the_merger(tmp_path):
+    with pytest.raises(HandlerError, match="needs 5 updates, and a group has 1"):
+        run(experiment_with(ARCHITECTURES["cyclic"], merger="krum"), record=tmp_path / "run")
+
+
+def test_the_default_merger_has_a_name():
+    assert experiment_with("server", merger="average").config == experiment_with("server").config
+
+
 def test_a_subclass_keeps_its_own_attribute_runner():
     class Own(Coordinator):
         def runner(self):
@@ -200,6 +231,10 @@ def test_each_architecture_warns_of_a_median_after_top_k(name):
         ("hierarchy", {"per_round": 2, "merger": "median"}, "needs 3 clients"),
         ("own", {"per_round": 2, "at_least": 3}, "asks only 2"),
         ("own", {"enough": 2, "merger": "median"}, "needs 3 clients"),
+        ("server", {"enough": 2, "at_least": 4}, "'enough' ends a round of the run with 2"),
+        ("hierarchy", {"enough": 1, "at_least": 3}, "'enough' ends a round of a group with 1"),
+        ("server", {"per_round": 0.01}, "'per_round' is 0.01, which is none of 6"),
+        ("server", {"merger": "mean"}, "write 'average'"),
         ("server", {"enough": 1.5}, "a share such as 0.8"),
         ("server", {"merger": "medain"}, "did you mean 'median'"),
         ("server", {"merger": kind("krum", g=1)}, "'merger' has wrong options"),
