@@ -14,7 +14,7 @@ from tests.broker.broker import Broker
 from tests.hub.sites import network_run, write_tables
 from tests.hub.world import world_on, write
 
-pytestmark = [pytest.mark.slow, pytest.mark.broker]
+pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.usefixtures("warm_starts")]
 
 SITES = ["north", "south", "west"]
 

@@ -62,7 +62,7 @@ def try_job(folder: Path) -> None:
 
 
 def _reads_data(role: Any) -> bool:
-    return isinstance(role, FormatDescriber) or _has_element(role, "dataset")
+    return isinstance(role, FormatDescriber | ScriptTrainer) or _has_element(role, "dataset")
 
 
 def _has_element(role: Any, name: str) -> bool:

@@ -13,12 +13,13 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array
 from roleml.library.data.strings import some
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
-from roleml.shared.errors import option_error
+from roleml.shared.errors import add_note, option_error
 
 #: a sampler that draws each item this often in a pass is taken for endless
 _MAX_DRAWS_PER_ITEM = 100
@@ -232,7 +233,15 @@ class Items:
 
         `positions` count within the subset that the loader selects.
         """
-        return [self.dataset[index] for index in self.indices[list(positions)].tolist()]
+        items = []
+        for index in self.indices[list(positions)].tolist():
+            try:
+                items.append(self.dataset[index])
+            except Exception as error:
+                add_note(error, f"this read the item with the index {index} of {type(self.dataset).__name__}")
+                note_broken_files(error)
+                raise
+        return items
 
     def draw_from(self, positions: Array) -> list[list[int]]:
         """Run the loader's sampler for one epoch, restricted to the items at `positions`, such as one

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.folder_layout import PART_NAMES, PlacedFile, detect_splits, files_in
 from roleml.library.data.holdout import drop_samples_without_group_or_time
 from roleml.library.data.leaf import is_leaf, read_leaf
@@ -117,7 +118,11 @@ def _call_reader(reader: Any, path: Path) -> Any:
             "reader", f"is a {type(reader).__name__} object; pass a class or function that takes a path"
         )
     with rng_state.seeded("reader"):
-        samples = reader(str(path))
+        try:
+            samples = reader(str(path))
+        except Exception as error:
+            note_broken_files(error)
+            raise
     if samples is None:
         raise option_error("reader", "has returned None; let it return a dataset, a loader or arrays")
     return samples

@@ -16,6 +16,7 @@ import pytest
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.short_form.plan import SampleFormat
 from roleml.federated.site_summary import summarise_site_run
 from roleml.federated.training import experiment_of
 from roleml.hub.at_hub.chunked import Chunked
@@ -34,10 +35,11 @@ from roleml.library.prediction.saved import model_element
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.hub.site_rules.test_planted_values import found_in, leaves_of
-from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, statistics, write_tables
+from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, schema, statistics, write_tables
 
 READERS = """
 import csv
+from pathlib import Path
 import numpy as np
 
 def columns(path, *names):
@@ -61,6 +63,17 @@ def rare_stage(path):
     ages, labels = stages(path)
     labels[0] = 13
     return ages, labels
+
+class Scans:
+    def __init__(self, path):
+        self.files = sorted(Path(path).with_suffix(".scans").iterdir())
+    def __len__(self):
+        return len(self.files)
+    def __getitem__(self, at):
+        return np.array([1 / len(self.files[at].read_text())]), at % 2
+
+def all_scans(path):
+    return [1 / len(file.read_text()) for file in Scans(path).files]
 
 def broken(path):
     return columns(path, "patient").astype(float)
@@ -218,6 +231,31 @@ def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> Non
     said = " ".join([*seen.reasons, seen.error]).strip()
     assert told in said if told else not said
     assert found_in(seen, sites.folder) == set()
+
+
+@pytest.mark.parametrize("rules", [{}, {"min_count": 5}])
+@pytest.mark.parametrize("reader", ["Scans", "all_scans"])
+def test_only_the_owner_learns_which_file_is_broken(
+    sites: Sites, monkeypatch: Any, reader: str, rules: Any
+) -> None:
+    monkeypatch.delenv("ROLEML_KEYS")
+    sites.names = NAMES[:1]
+    Path("north.scans").mkdir()
+    for number in range(40):
+        Path(f"north.scans/zqpatient{number:02}").write_text("" if number == 31 else "scan")
+    with pytest.raises(ZeroDivisionError) as raised:
+        read("north.csv", reader=f"readers.{reader}")
+    assert "north.scans/zqpatient31" in raised.value.__notes__[-1]
+    submission = replace(
+        draft_of(reader=f"readers.{reader}"), surveyed=SampleFormat(schema() | {"inputs": []})
+    ).submission()
+    seen = sites.run(submission, {"trusts": trusting()["trusts"], **rules})
+    told = f"{seen.reasons}{seen.error}{seen.sent}"
+    assert "ZeroDivisionError" in told
+    assert "zq" not in told
+    assert "index 31" not in told
+    if sys.version_info >= (3, 11):  # earlier tracebacks have no notes
+        assert "zqpatient31" in next(sites.folder.rglob("errors.log")).read_text()
 
 
 def test_an_unsigned_run_cannot_use_the_library_as_a_reader(sites: Sites) -> None:
