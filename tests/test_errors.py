@@ -136,6 +136,7 @@ NOT_SEEN = {
     "RemoteTraceback": "the cause of another error, from another actor",
     "SwappedDimensionsError": "it ends the trial of a module, which the short form reports as a ConfigError",
     "TransferError": "an invalid transfer, which the receiver rejects",
+    "UnreachableQuorumError": "a round gives up; the coordinator ends the run with its text as the reason",
     "Unsupported": "a type of the codec refuses a value; the codec adds the place",
 }
 

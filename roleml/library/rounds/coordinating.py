@@ -31,6 +31,7 @@ from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
+from roleml.library.secure.messages import TooFewClientsError
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 from roleml.shared.waiting import is_clock_virtual
@@ -203,8 +204,8 @@ class BaseCoordinator(Role):
             try:
                 this = train(progress)
             except UnreachableQuorumError as error:
-                if self.updates.private:
-                    raise  # the last round's epsilon would lack the attempts of this one
+                if self.updates.private:  # the last round's epsilon would lack the attempts of this one
+                    raise TooFewClientsError(str(error)) from error
                 self.logger.warning("the run ends early: %s", error)
                 self._cancel_open_calls()
                 this = str(error)
