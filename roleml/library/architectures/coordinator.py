@@ -6,9 +6,10 @@ import copy
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
@@ -17,19 +18,31 @@ from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode
-from roleml.library.rounds.participation import Participation, why_clients_may_be_late
+from roleml.library.rounds.participation import (
+    Participation,
+    UnreachableQuorumError,
+    give_up_after_many_outages,
+    why_clients_may_be_late,
+)
 from roleml.library.rounds.pool import warn_that_all_failed
 from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
+from roleml.shared.added import Added
+from roleml.shared.deadline import Deadline
 
 #: the longest pause between two attempts at a round, while no client arrives
 _LONGEST_PAUSE_S = 64.0
 #: The deadline doubles with each attempt that all clients miss. After so many, it begins again.
 _MOST_DOUBLINGS = 12
+_DEADLINE_DOUBLED = (
+    "too few clients have met 'deadline_s', so a round is repeated with twice the time; "
+    "make 'deadline_s' larger, or 'at_least' smaller"
+)
 
 
 class Coordinator(BaseCoordinator):
@@ -40,6 +53,9 @@ class Coordinator(BaseCoordinator):
     """
 
     asks_only_pools = True
+
+    runner = Added(cast(RoundRunner, None))
+    """The `RoundRunner`, which selects the clients of each round, asks them, and waits for them."""
 
     _seeded_like = LIKE_THE_SERVER  # so that the first weights do not depend on the architecture
 
@@ -96,17 +112,16 @@ class Coordinator(BaseCoordinator):
             baselines,
             Participation(per_round, enough, at_least, deadline_s),
         )
-        self.runner = self._round_runner
-        """The part that selects the clients of each round, asks them, and waits for them."""
+        Coordinator.runner.put(self, self._round_runner)
         # a subclass may have taken an option for itself
-        given = {"updates": updates, "merger": merger, **self.runner.participation.options()}
+        given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
         self.__must_apply = [name for name in must_apply if given.get(name)]
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
         self.__cancel_turns: list[Callable[[], object]] = []
         self.__current_round: Round | None = None
         #: the round that was trained during the clients' last test, and the function that loads its models
-        self.__trained_ahead: tuple[Round | str, Callable[[], None]] | None = None
+        self.__trained_ahead: tuple[Round | UnreachableQuorumError, Callable[[], None]] | None = None
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
@@ -228,7 +243,11 @@ class Coordinator(BaseCoordinator):
 
         def train_ahead() -> None:
             load_tested_models = self._snapshot_models()
-            following = self.__train_until_merged(this.number + 1, this.cohort.rounds, spent_s)
+            following: Round | UnreachableQuorumError
+            try:
+                following = self.__train_until_merged(this.number + 1, this.cohort.rounds)
+            except UnreachableQuorumError as error:
+                following = error  # the round that is being tested still counts
             self.__trained_ahead = (following, self._snapshot_models())
             load_tested_models()
 
@@ -241,27 +260,31 @@ class Coordinator(BaseCoordinator):
         params = copy.deepcopy(self.model().get_params())
         return lambda: self.model().set_params(params)
 
-    def __next_round(self, progress: Progress, rounds: int) -> Round | str:
-        """Train the next round, unless that was done during a test. Return it, or why the run ends."""
+    def __next_round(self, progress: Progress, rounds: int) -> Round:
+        """Train the next round, unless that was done during a test, and return its record."""
         if self.__trained_ahead is None:
-            return self.__train_until_merged(progress.rounds_done, rounds, progress.seconds)
+            return self.__train_until_merged(progress.rounds_done, rounds)
         this, load_models = self.__trained_ahead
         self.__trained_ahead = None
+        if isinstance(this, UnreachableQuorumError):
+            raise this
         load_models()
         return this
 
-    def __train_until_merged(self, number: int, rounds: int, spent_s: float) -> Round | str:
+    def __train_until_merged(self, number: int, rounds: int) -> Round:
         """Call `train_round`, and again while absent clients leave it without any update.
 
-        Return the round, or why the run ends. `spent_s` is the duration of all earlier rounds.
+        Raises:
+            UnreachableQuorumError: that lasts until `max_seconds`, or for too many outages.
         """
         began_s = time.perf_counter()
         round_key = self._round_key(number)
         keys = (round_key and f"{round_key}/{call}" for call in count())
         nbytes = attempt = missed_deadlines = 0
         pause_s = LOOK_EVERY_S
+        first_arrivals = self.pool.arrivals
         while True:
-            self.pool.wait_for(1)
+            self.__wait_for_any_client(number + 1)
             arrivals = self.pool.arrivals
             stretch = 2 ** (missed_deadlines % _MOST_DOUBLINGS)
             self._round_runner.begin_round(number, keys, waits=self._waits, attempt=attempt, stretch=stretch)
@@ -275,18 +298,32 @@ class Coordinator(BaseCoordinator):
             if this.failed and not (this.lost or this.late):
                 raise this.failure(this.cohort.known) from this.first_error
             self._round_runner.warn_of_long_wait(this)
-            if self.__is_out_of_time(spent_s + this.seconds):
-                return f"round {this.shown} has found too few clients within 'max_seconds'; see 'at_least'"
+            self._round_runner.absences.require_time_left(this.shown)
+            if self._round_runner.participation.options():
+                give_up_after_many_outages(this.shown, self.pool.arrivals - first_arrivals, this.cohort.known)
             nbytes = this.nbytes
             attempt += 1
             if this.late:
                 missed_deadlines += 1
-                self.logger.info("too few clients have met the deadline of round %d; doubling it", this.shown)
+                if self._round_runner.deadline.limited:
+                    warn_once(self.logger, _DEADLINE_DOUBLED)
                 continue
             self.pool.wait(arrivals, pause_s)
             pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
             if self.pool.arrivals != arrivals:
                 pause_s = LOOK_EVERY_S
+
+    def __wait_for_any_client(self, shown_round: int) -> None:
+        """Wait until a client is online. Raises UnreachableQuorumError if none is before `max_seconds`."""
+        absences = self._round_runner.absences
+        wait = Deadline()
+        arrivals = self.pool.arrivals
+        while self.pool.all() and self.pool.all() <= self.pool.away():
+            absences.require_time_left(shown_round)
+            wait.report(self.logger, "round %d is waiting for clients to return", shown_round)
+            absences.wait(shown_round, arrivals, wait.waited_s)
+            arrivals = self.pool.arrivals
+        self.pool.wait_for(1)
 
     def __attempt_round(self, number: int, rounds: int, nbytes: int) -> Round:
         """Call `train_round` once, and return its record. `nbytes` were sent in earlier attempts."""
@@ -303,7 +340,26 @@ class Coordinator(BaseCoordinator):
                 else:
                     this.failed[answer.client] = str(answer.error)
                     this.first_error = this.first_error or answer.error
+            if this.asked - this.empty and not (this.lost or this.late or this.failed):
+                self.__handle_discarded_updates(this)
         return this
+
+    def __handle_discarded_updates(self, this: Round) -> None:
+        """Let a round whose clients were too few for a model count the offline ones as lost, and so repeat.
+
+        Raises:
+            ValueError: the first round has had enough clients, but in groups that are all too small.
+        """
+        shortfall = self._round_runner.shortfall
+        offline = self.pool.away() & self.pool.all()
+        had_enough = not offline or len(this.asked) >= self.aggregation.fewest_updates()
+        if shortfall and had_enough and not this.number:
+            raise ValueError(
+                f"the first round of {type(self).__name__} has merged no update: {shortfall}. "
+                "Give 'train_groups' larger groups, or remove the merger"
+            )
+        if shortfall or self._round_runner.participation.options():
+            this.lost |= offline
 
     def __lacks_clients(self, this: Round, arrivals: int) -> bool:
         """Return True if a round has merged nothing because its clients were absent, late or broken.
@@ -317,7 +373,9 @@ class Coordinator(BaseCoordinator):
         if this.asked:
             return bool(this.late)
         has_used_ask = self.__errors is None
-        return not has_used_ask and (not self.pool.online() or self.pool.arrivals != arrivals)
+        if has_used_ask:
+            return False
+        return bool(this.late) or not self.pool.online() or self.pool.arrivals != arrivals
 
     def __is_out_of_time(self, spent_s: float) -> bool:
         """Return True if rounds of this total duration have reached the option `max_seconds`."""

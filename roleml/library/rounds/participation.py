@@ -6,8 +6,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from roleml.shared.errors import option_error
+from roleml.shared.errors import RoleMLError, option_error
 from roleml.shared.shares import share_of
+
+#: A round gives up after so many outages of its clients: in all, and on average for each client.
+_MOST_OUTAGES = 500
+_MOST_OUTAGES_PER_CLIENT = 5
+
+
+class UnreachableQuorumError(RoleMLError):
+    """A round gives up, since fewer than `at_least` clients are online together. This ends the run."""
 
 
 @dataclass(frozen=True)
@@ -68,10 +76,16 @@ class Participation:
         if isinstance(self.per_round, int) and self.per_round > members:
             raise option_error("per_round", f"is {self.per_round}, and {holder} has only {members} clients")
         cohort = self.cohort_size(members)
+        enough = self.quorum_sizes(cohort)[0]
         for name, value in (("enough", self.enough), ("at_least", self.at_least)):
             if isinstance(value, int) and value > cohort:
                 raise option_error(name, f"is {value}, and {holder} asks only {cohort} in a round")
-        for name, allowed in (("per_round", cohort), ("enough", self.quorum_sizes(cohort)[0])):
+        if self.at_least is not None and answers_needed(self.at_least, cohort) > enough:
+            raise option_error(
+                "at_least",
+                f"is {self.at_least}, and 'enough' ends a round of {holder} with {enough}; lower it",
+            )
+        for name, allowed in (("per_round", cohort), ("enough", enough)):
             if name in self.options() and allowed < minimum:
                 raise option_error(
                     name,
@@ -84,6 +98,15 @@ def answers_needed(option: int | float, asked: int) -> int:
     if isinstance(option, float):
         return share_of(asked, option, up=True)
     return option
+
+
+def give_up_after_many_outages(shown_round: int, outages: int, clients: int) -> None:
+    """Raise UnreachableQuorumError if a round has outlasted so many outages that it will hardly succeed."""
+    if outages >= max(_MOST_OUTAGES, _MOST_OUTAGES_PER_CLIENT * clients):
+        raise UnreachableQuorumError(
+            f"round {shown_round} needs more clients at the same time than are online, and has given up "
+            f"after {outages} outages; make 'at_least' smaller, which is half of the cohort by default"
+        )
 
 
 def require_count_or_share(name: str, value: Any) -> None:
