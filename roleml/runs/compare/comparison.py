@@ -25,7 +25,13 @@ from roleml.library.rounds.metrics import (
 from roleml.library.rounds.metrics import lower_is_better as is_lower_better
 from roleml.runs.compare.costs import ROUNDS, SECONDS, Target, align_curves, cumulative_cost, curve_by_cost
 from roleml.runs.compare.differences import canonical_json, differences, relevant_settings, without_seeds
-from roleml.runs.compare.own_models import is_score, keeps_own_models, with_scores_by_model
+from roleml.runs.compare.own_models import (
+    is_score,
+    keeps_own_models,
+    names_model,
+    title_with_model,
+    with_scores_by_model,
+)
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
@@ -184,6 +190,8 @@ class Comparison:
             return list(metrics)
         shown = []
         for metric in metrics:
+            if names_model(metric):
+                continue
             if not is_score(metric):
                 shown.append(metric)
             elif metric == metrics[0]:
@@ -208,9 +216,8 @@ class Comparison:
 
     def title(self, metric: str) -> str:
         """Return the name of a metric, and say if it is a simulated time, or whose model it scores."""
-        for model, label in ((OWN, "own models"), (MEAN_MODEL, "mean model")):
-            if self.has_own_models and plain_name(metric).startswith(model):
-                return f"{metric.replace(model, '', 1)} ({label})"
+        if self.has_own_models and names_model(metric):
+            return title_with_model(metric)
         is_time = metric.rpartition(".")[2] in (SECONDS, TOTAL_SECONDS)
         if is_time and self.is_virtual:
             return f"simulated {metric}"

@@ -25,6 +25,14 @@ def names_model(metric: str) -> bool:
     return plain_name(metric).startswith((OWN, MEAN_MODEL))
 
 
+def title_with_model(metric: str) -> str:
+    """Spell out whose model a metric scores: `test_own_loss` becomes "test_loss (own models)"."""
+    for model, label in ((OWN, "own models"), (MEAN_MODEL, "mean model")):
+        if plain_name(metric).startswith(model):
+            return f"{metric.replace(model, '', 1)} ({label})"
+    return metric
+
+
 def is_score(metric: str) -> bool:
     """Return True for a metric that scores a model without naming it, unlike `epsilon`."""
     name = plain_name(metric)

@@ -19,6 +19,7 @@ from matplotlib.ticker import EngFormatter, LogLocator, MaxNLocator, NullFormatt
 from roleml.library.rounds.metrics import CLIENTS, part_of, plain_name
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SAMPLES, SECONDS, cumulative_cost
+from roleml.runs.compare.own_models import title_with_model
 from roleml.runs.plot_style import GRID, INK
 from roleml.shared.replacing import replacing
 from roleml.shared.units import some_of
@@ -182,7 +183,7 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
         SECONDS: time,
         SAMPLES: "samples trained",
     }
-    axes.set(xlabel=names[axis], ylabel=_metric_in_words(comparison.title(metric)))
+    axes.set(xlabel=names[axis], ylabel=_metric_in_words(title_with_model(comparison.title(metric))))
     unknown = [group.label for group in groups if group.count(metric) and not group.curve(metric, axis)]
     if unknown:
         axes.set_title(fill(f"not shown, as their {axis} are unknown: {some_of(unknown)}", 50), fontsize=8)
