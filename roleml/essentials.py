@@ -59,6 +59,7 @@ from roleml.core.role.types import (
 )
 from roleml.messaging.codec import register_dataclass, register_named_tuple
 from roleml.messaging.exceptions import MessagingError
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
@@ -120,6 +121,7 @@ __all__ = [
     "TaskResultTimeoutError",
     "attribute",
     "check_cancelled",
+    "measuring",
     "pace_training",
     "register_dataclass",
     "register_named_tuple",

@@ -12,6 +12,7 @@ from roleml.messaging.exceptions import (
     InvocationRefusedError,
     MessagingError,
 )
+from roleml.shared.accounting.notes import Note
 
 #: ``(actor, endpoint)``; core puts role names in the place of endpoints
 Address = tuple[str, str]
@@ -49,6 +50,7 @@ class Envelope(NamedTuple):
     answer. ``sequence`` counts the messages of one event channel, from 1. ``seal`` is the signature of a
     message that needs one. ``trace`` is the ``traceparent`` of W3C Trace Context, if calls are traced.
     ``key`` is the caller's name for a task: tasks with the same caller, target, channel and key are one.
+    ``note`` is for accounting.
     """
 
     kind: Kind
@@ -61,6 +63,7 @@ class Envelope(NamedTuple):
     seal: str = ""
     trace: str = ""
     key: str = ""
+    note: Note | None = None
 
     @property
     def where(self) -> str:

@@ -11,10 +11,11 @@ import contextlib
 import contextvars
 import logging
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from roleml.messaging.account import Account, received_bytes, sent_bytes
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
@@ -33,6 +34,8 @@ from roleml.messaging.signing import Seals, SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
 from roleml.messaging.transport import Absence, Presence, Transport
+from roleml.shared.accounting.notes import OBSERVING, Note
+from roleml.shared.accounting.scopes import current_purpose, current_scope
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Instant, Job, OrderedExecutor, Started
 
@@ -71,8 +74,9 @@ class Mailbox:
         self._pool = pool
         self._codec = SigningCodec(codec, seals)
         self._requests = Requests()
+        self.account = Account(self.name, self._requests.life, reveals_times=transport.reveals_times)
         #: the handlers for requests, with what surrounds them
-        self.server = Server(transport, self._codec, self.stats, self.executor)
+        self.server = Server(transport, self._codec, self.stats, self.executor, self.account)
         self._watched = WatchedActors(transport)
         self._needs: list[Callable[[str], bool]] = []
         self._on_event: Callable[[Envelope, Callable[[], Any]], None] = lambda envelope, decode: None
@@ -149,6 +153,10 @@ class Mailbox:
         if kind is not Kind.CONTROL:
             self.stats.add_call(source, target, channel)
         request = Request(kind, source, target, channel, content, trace)
+        if self.account.is_active and kind is not Kind.CONTROL:
+            scope = current_scope.get()
+            if scope is None or current_purpose.get() == OBSERVING:  # else this thread's context is right
+                request = request._replace(cause=(scope, current_purpose.get()))
         return self.server.run(request, self.server.accept[kind](request), _nothing)
 
     def submit(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> Pending:
@@ -167,7 +175,7 @@ class Mailbox:
         with self._traced(Kind.TASK, source, [target], channel) as trace:
             self.stats.add_call(source, target, channel)
             pending = self._requests.new(Kind.TASK, source, target, channel, key)
-            request = _local_request(pending, content, trace)
+            request = self._local_request(pending, content, trace)
             try:
                 job = self.server.accept[Kind.TASK](request)
             except Exception as e:
@@ -203,12 +211,19 @@ class Mailbox:
         """Send a ``CONTROL`` that needs no answer. If the actor is absent, that is only logged."""
         self._send([Envelope(Kind.CONTROL, "", source, target, channel)], self._codec.encode(content))
 
-    def publish(self, source: Address, channel: str, sequence: int, content: Any, stamps: Stamps) -> None:
-        """Send an event to all subscribers. Raises ``EncodeError`` if the content cannot be sent."""
-        envelopes, body = (
-            [Envelope(Kind.EVENT, "", source, ("", ""), channel, sequence)],
-            self._codec.encode(content),
-        )
+    def publish(
+        self,
+        source: Address,
+        channel: str,
+        sequence: int,
+        content: Any,
+        stamps: Stamps,
+        actors: Collection[str] = (),
+    ) -> None:
+        """Send an event to the subscribed `actors`. Raises ``EncodeError`` if the content cannot be sent."""
+        body = self._codec.encode(content)
+        note = self.account.note_for_event(channel, content, body, actors)
+        envelopes = [Envelope(Kind.EVENT, "", source, ("", ""), channel, sequence, note=note)]
         self.stats.add_message(envelopes, body.nbytes)
         (envelope,) = self._codec.sign(envelopes, body) if body.pickled else envelopes
         self.transport.publish(envelope, body, stamps)
@@ -244,7 +259,7 @@ class Mailbox:
         trace: str,
         key: str = "",
     ) -> list[Pending]:
-        pendings, envelopes = [], []
+        pendings, remote = [], []
         for target in targets:
             task = self._requests.kept(source, target) if kind is Kind.SERVICE else None
             if task is not None:
@@ -252,30 +267,55 @@ class Mailbox:
             pending = self._requests.new(kind, source, target, channel, key)
             pendings.append(pending)
             if target[0] != self.name:
-                envelopes.append(Envelope(kind, pending.id, source, target, channel, trace=trace, key=key))
-        body = self._codec.encode(content) if envelopes else None
-        self._requests.add(pendings)
+                remote.append(pending)
+        body = self._codec.encode(content) if remote else None
+        if body is not None and (self.account.is_active or current_purpose.get()):
+            self._begin_calls(remote, 0 if kind is Kind.CONTROL else sent_bytes(content, body), trace)
+        envelopes = []
+        try:
+            self._requests.add(pendings)
+            for pending in remote:
+                if pending.target[0] not in self._watched.actors:
+                    self._watched.watch(pending.target[0])
+                note = None if pending.call is None else pending.call.request
+                envelopes.append(
+                    Envelope(kind, pending.id, source, pending.target, channel, 0, None, "", trace, key, note)
+                )
+        except MsgConnectionError:
+            for pending in pendings:
+                self._requests.remove(pending.id)
+                self._abandon(pending, delivered=False)
+            raise
         for pending in pendings:
             if kind is not Kind.CONTROL:
                 self.stats.add_call(source, pending.target, channel)
         if body is not None:
-            try:
-                for envelope in envelopes:
-                    if envelope.target[0] not in self._watched.actors:
-                        self._watched.watch(envelope.target[0])
-            except MsgConnectionError:
-                for pending in pendings:
-                    self._requests.remove(pending.id)
-                raise
             self._send(envelopes, body)
         if len(envelopes) < len(pendings):
             for pending in pendings:
                 if pending.target[0] == self.name:
-                    self._post_locally(_local_request(pending, content, trace), pending)
+                    self._post_locally(self._local_request(pending, content, trace), pending)
         caller = current_cancellation.get()
         if caller is not None and caller.cancelled:  # in the meantime
             self._cancel_called()
         return pendings
+
+    def _begin_calls(self, pendings: list[Pending], nbytes: int, trace: str) -> None:
+        """Enter the requests of one message in the account, and let the message's span follow them."""
+        first = pendings[0]
+        targets = [pending.target for pending in pendings]
+        calls = self.account.begin_calls(
+            first.source, targets, first.channel, nbytes, control=first.kind is Kind.CONTROL
+        )
+        for index, call in enumerate(calls):
+            pendings[index].call = call
+        if trace and self.server.tracing is not None:
+            self.server.tracing.follow(trace, calls)
+
+    def _abandon(self, pending: Pending, *, delivered: bool = True, lost: bool = False) -> None:
+        """Tell the account that a request will get no reply from its handler."""
+        if pending.call is not None and not pending.call.ended_s:
+            self.account.abandon_call(pending.call, delivered=delivered, lost=lost)
 
     def _send(self, envelopes: list[Envelope], body: Body) -> None:
         self.stats.add_message(envelopes, body.nbytes)
@@ -293,6 +333,18 @@ class Mailbox:
                     return
 
     # requests to this actor itself
+
+    def _local_request(self, pending: Pending, content: Any, trace: str) -> Request:
+        """Return a request of this actor as its own handlers see it."""
+        kind, source, target, channel = pending.kind, pending.source, pending.target, pending.channel
+        if kind is Kind.TASK:
+            pending.work = Cancellation(source, target, channel, pending.key)
+        cause = None
+        if (self.account.is_active or current_purpose.get()) and kind is not Kind.CONTROL:
+            cause = (current_scope.get(), current_purpose.get())
+        return Request(
+            kind, source, target, channel, content, trace, pending.id, pending.key, pending.work, cause
+        )
 
     def _post_locally(self, request: Request, pending: Pending) -> None:
         # The caller's context is used, since a handler may call its own role while that is pausing.
@@ -341,6 +393,7 @@ class Mailbox:
         """Cancel requests that were removed from the table."""
         for pending in pendings:
             pending.forsaken = True
+            self._abandon(pending)
             self._run_later(pending.fail(InvocationCancelledError(f"{pending} was cancelled")))
             if pending.work is not None:
                 pending.work.cancel()
@@ -352,6 +405,8 @@ class Mailbox:
                 envelope = Envelope(
                     Kind.CANCEL, pending.id, pending.source, pending.target, pending.channel, key=pending.key
                 )
+                if pending.call is not None and pending.call.request.purpose:
+                    envelope = envelope._replace(note=Note(pending.call.request.purpose))
                 self._send([envelope], self._codec.encode(None))
 
     def cancel_tasks_of(self, endpoint: str) -> None:
@@ -391,6 +446,8 @@ class Mailbox:
     def unwatch(self, actor: str) -> None:
         """Stop following an actor that is down, unless it is still needed."""
         self._watched.unwatch(actor, self._is_needed)
+        if actor not in self._watched.actors:
+            self.account.forget_presence(actor)
 
     def watched_while(self, needs: Callable[[str], bool]) -> None:
         """Let `unwatch` ignore actors for which ``needs(actor)`` is true."""
@@ -407,6 +464,8 @@ class Mailbox:
         if kind is Kind.RESULT or kind is Kind.ACCEPTED:
             self._take_answer(envelope, body)
         elif kind is Kind.EVENT:
+            if envelope.note is not None or self.account.is_active:
+                self.account.receive_event(envelope, body)
             self._on_event(envelope, self._codec.opener(envelope, body))
         elif kind is Kind.CANCEL:
             self.server.cancel(envelope)
@@ -426,6 +485,7 @@ class Mailbox:
                 envelope.kind.value, envelope.channel, "/".join(envelope.target).rstrip("/"), absence.value,
             )  # fmt: skip
             return
+        self._abandon(pending, delivered=False, lost=True)
         reason = absence.value
         if absence is Absence.NO_ACTOR and not self.transport.connects_processes:
             reason = _NOT_IN_THIS_PROCESS
@@ -440,6 +500,7 @@ class Mailbox:
             state = Presence.DOWN
             keeps_tasks = True
         self._watched.record(actor, state)
+        self.account.record_presence(actor, is_down=state is Presence.DOWN)
         if state is Presence.DOWN:
             kept = Kind.TASK if keeps_tasks else None
             self._fail_all(
@@ -461,6 +522,13 @@ class Mailbox:
 
     def _take_answer(self, envelope: Envelope, body: Body) -> None:
         pending = self._requests.answered(envelope)
+        if envelope.kind is Kind.RESULT:
+            if pending is None:
+                self.account.count_late_reply(envelope, body)
+            elif pending.returned:
+                self._abandon(pending, delivered=False)
+            elif pending.call is not None:
+                self.account.end_call(pending.call, envelope.note, received_bytes(envelope.note, body))
         if pending is None:
             logger.info("dropped an answer from %s to an unknown request", "/".join(envelope.source))
         elif envelope.kind is Kind.ACCEPTED and envelope.answer is Answer.STORED:
@@ -478,6 +546,7 @@ class Mailbox:
     def _fail_all(self, which: Callable[[Pending], bool], text: str, *, forsaken: bool = False) -> None:
         for pending in self._requests.remove_if(which):
             pending.forsaken = forsaken
+            self._abandon(pending, lost=True)
             self._run_later(pending.fail(MsgConnectionError(text.format(pending=pending))))
 
     def _run_later(self, callbacks: list[Callable[[], Any]]) -> None:
@@ -496,14 +565,6 @@ def _remote_error(decode: Callable[[], Any]) -> MessagingError:
         return Failure.of_parts(decode()).to_error()
     except (CodecError, ValueError) as e:
         return InvocationFailedError(f"the request failed, but its error cannot be read: {e}")
-
-
-def _local_request(pending: Pending, content: Any, trace: str) -> Request:
-    """Return a request of this actor as its own handlers see it."""
-    kind, source, target, channel = pending.kind, pending.source, pending.target, pending.channel
-    if kind is Kind.TASK:
-        pending.work = Cancellation(source, target, channel, pending.key)
-    return Request(kind, source, target, channel, content, trace, pending.id, pending.key, pending.work)
 
 
 def _nothing() -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.shared.accounting.scopes import Call
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
 
@@ -33,8 +34,8 @@ class Pending:
 
     __slots__ = (
         "_callbacks", "_error", "_lock", "_settled", "_state", "_taken", "_value", "_waiters",
-        "accepted", "caller", "channel", "forsaken", "id", "key", "kind", "returned", "since", "source",
-        "target", "work",
+        "accepted", "call", "caller", "channel", "forsaken", "id", "key", "kind", "returned", "since",
+        "source", "target", "work",
     )  # fmt: skip
 
     WAITING, KEPT, ACCEPTED, DONE = range(4)
@@ -59,6 +60,8 @@ class Pending:
         self.caller = current_cancellation.get() if kind is not Kind.CONTROL else None
         #: the cancellation of a task that runs in this actor
         self.work: Cancellation | None = None
+        #: its entry in the account, if it has one
+        self.call: Call | None = None
         self._lock = threading.RLock()  # its holder may collect garbage, and an invocation then asks for this
         self._state = self.WAITING
         self._taken = False
@@ -201,7 +204,7 @@ class Requests:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._life, self._numbers = uuid.uuid4().hex, itertools.count(1)  # ids consist of both
+        self.life, self._numbers = uuid.uuid4().hex, itertools.count(1)  # ids consist of both
         self._pending: dict[str, Pending] = {}
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
@@ -214,7 +217,7 @@ class Requests:
 
     def new(self, kind: Kind, source: Address, target: Address, channel: str, key: str = "") -> Pending:
         """Create a request with a new id. `add` puts it into the table."""
-        return Pending(f"{self._life}-{next(self._numbers)}", kind, source, target, channel, key)
+        return Pending(f"{self.life}-{next(self._numbers)}", kind, source, target, channel, key)
 
     def add(self, pendings: Sequence[Pending]) -> None:
         """Put requests of one source into the table.

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from roleml.messaging.account import Account, Cause, Serving, sent_bytes
 from roleml.messaging.cancellation import Cancellation, Tasks
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
@@ -16,6 +18,8 @@ from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
 from roleml.messaging.transport import Transport
+from roleml.shared.accounting.notes import MEASUREMENT, Note
+from roleml.shared.accounting.scopes import current_purpose, current_scope
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Job, OrderedExecutor, Started
@@ -44,6 +48,8 @@ class Request(NamedTuple):
     id: str = ""
     key: str = ""
     cancellation: Cancellation | None = None
+    #: for a request of the same actor that runs in another thread: what its caller works for
+    cause: Cause | None = None
 
 
 #: Admits a request, or raises. The returned job calls ``started()`` and then the handler.
@@ -65,8 +71,14 @@ class Server:
     """
 
     def __init__(
-        self, transport: Transport, codec: SigningCodec, stats: MessageStats, executor: OrderedExecutor
+        self,
+        transport: Transport,
+        codec: SigningCodec,
+        stats: MessageStats,
+        executor: OrderedExecutor,
+        account: Account | None = None,
     ) -> None:
+        self._account = account or Account(transport.name)
         self._transport = transport
         self._codec = codec
         self._stats = stats
@@ -89,6 +101,10 @@ class Server:
             work = partial(self.pace, request, work)
         if self.tracing is not None and request.kind is not Kind.CONTROL:
             work = partial(_traced, self.tracing, request, work)
+        if request.cause is not None:
+            work = partial(
+                self._account.run_local, request.cause, request.source, request.target, request.channel, work
+            )
         if request.cancellation is None:
             return work()
         with request.cancellation.here():
@@ -102,7 +118,11 @@ class Server:
             self._tasks.add((envelope.source[0], envelope.id), cancellation)
         with self._lock:
             self._unanswered += 1
-        job = partial(self._serve, envelope, cancellation, [body])
+        serving = None
+        if envelope.note is not None or self._account.meter is not None:
+            serving = self._account.receive_request(envelope, body)
+        serve = self._serve if serving is None else self._serve_in_scope
+        job = partial(serve, envelope, cancellation, [body], serving)
         self._executor.submit((envelope.source, envelope.target), job, computes=envelope.kind is Kind.TASK)
 
     def cancel(self, envelope: Envelope) -> None:
@@ -136,15 +156,44 @@ class Server:
         self._transport.stop_deadline.wait(finished, lambda: deadline.exhausted, overtime_s)
         return self._unanswered if not finished.is_set() else 0
 
+    def _serve_in_scope(
+        self,
+        envelope: Envelope,
+        cancellation: Cancellation | None,
+        held: list[Body],
+        serving: Serving | None,
+        started: Started,
+    ) -> None:
+        """Serve a request so that the account knows what its handler causes."""
+        assert serving is not None
+        serving.restart_chain(time.monotonic())
+        scope_token = current_scope.set(serving)
+        purpose_token = None
+        if serving.request.purpose == MEASUREMENT:
+            purpose_token = current_purpose.set(MEASUREMENT)
+        try:
+            self._serve(envelope, cancellation, held, serving, started)
+        finally:
+            current_scope.reset(scope_token)
+            if purpose_token is not None:
+                current_purpose.reset(purpose_token)
+            if not serving.is_closed:
+                self._account.close_unanswered(serving)
+
     def _serve(
-        self, envelope: Envelope, cancellation: Cancellation | None, held: list[Body], started: Started
+        self,
+        envelope: Envelope,
+        cancellation: Cancellation | None,
+        held: list[Body],
+        serving: Serving | None,
+        started: Started,
     ) -> None:
         task = None if cancellation is None else (envelope.source[0], envelope.id)
         try:
             if task is None or task in self._tasks:  # otherwise it was cancelled
                 value = self._handle(envelope, cancellation, held, started)
                 if envelope.id:
-                    self._answer_value(envelope, value)
+                    self._answer_value(envelope, value, serving)
         except NotTakenError as e:
             logger.info(
                 "%s of %s will run in the next process of this actor: %s",
@@ -154,7 +203,7 @@ class Server:
             )
         except BaseException as e:  # noqa: BLE001  # even SystemExit: the caller waits for an answer
             if envelope.id:
-                self._answer(envelope, Kind.RESULT, Answer.FAILURE, self.describe(e).parts())
+                self._answer(envelope, Kind.RESULT, Answer.FAILURE, self.describe(e).parts(), serving)
             else:
                 logger.warning("%s from %s failed: %s", envelope.channel, envelope.source[0], e)
         finally:
@@ -193,19 +242,26 @@ class Server:
     def _report_accepted(self, envelope: Envelope) -> None:
         self._answer(envelope, Kind.ACCEPTED, Answer.VALUE, None)
 
-    def _answer_value(self, envelope: Envelope, value: Any) -> None:
+    def _answer_value(self, envelope: Envelope, value: Any, serving: Serving | None) -> None:
         try:
-            self._answer(envelope, Kind.RESULT, Answer.VALUE, value)
+            self._answer(envelope, Kind.RESULT, Answer.VALUE, value, serving)
         except CodecError as e:
             text = f"the result of {envelope.where} cannot be sent: {e}"
             failure = Failure(FailureKind.FAILED, text, type(e).__name__, "")
-            self._answer(envelope, Kind.RESULT, Answer.FAILURE, failure.parts())
+            self._answer(envelope, Kind.RESULT, Answer.FAILURE, failure.parts(), serving)
 
-    def _answer(self, to: Envelope, kind: Kind, answer: Answer, content: Any) -> None:
+    def _answer(
+        self, to: Envelope, kind: Kind, answer: Answer, content: Any, serving: Serving | None = None
+    ) -> None:
         if self._silent or (to.kind is Kind.TASK and (to.source[0], to.id) not in self._tasks):
             return
-        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, answer=answer)
         body = self._codec.encode(content)
+        note = None
+        if serving is not None:
+            note = self._account.note_for_reply(serving, sent_bytes(content, body))
+        elif to.note is not None and to.note.purpose:
+            note = Note(to.note.purpose)
+        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, 0, answer, "", "", "", note)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

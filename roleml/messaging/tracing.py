@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager
 from typing import Protocol
 
 from roleml.messaging.envelope import Address, Kind
+from roleml.shared.accounting.scopes import Call
 
 
 class Tracing(Protocol):
@@ -16,6 +17,9 @@ class Tracing(Protocol):
         self, kind: Kind, source: Address, targets: Sequence[Address], channel: str
     ) -> AbstractContextManager[str]:
         """Surround a call. Yields the ``traceparent`` (W3C Trace Context) to send with it, or ''."""
+
+    def follow(self, trace: str, calls: Sequence[Call]) -> None:
+        """Within `asking`, take the account's entries for the targets on other actors."""
 
     def serving(
         self, kind: Kind, source: Address, target: Address, channel: str, trace: str

@@ -139,6 +139,8 @@ class Transport(ABC):
 
     #: True if a task for an actor that is down waits until it is back. Otherwise the task is lost.
     keeps_tasks = False
+    #: False if other actors must not learn from the account how long the handlers of this one take
+    reveals_times = True
     #: True if actors of other processes can use the same broker.
     connects_processes = True
     #: The file with the certificate that the actor shows to its broker, if there is one.

@@ -66,6 +66,8 @@ _ROLEML_FILES = (
     "record.csv",
     "logs.jsonl",
     "gaps.txt",
+    "account.json",
+    "calls.jsonl",
     "tensorboard",
 )
 _LONGEST_NAME_BYTES = 120

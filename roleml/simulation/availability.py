@@ -7,7 +7,7 @@ import itertools
 import math
 import random
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 
 class Availability:
@@ -20,6 +20,14 @@ class Availability:
     def next_online(self, time_s: float) -> float:
         """Return the first time from ``time_s`` on when the device is online; ``inf`` means never again."""
         return max(time_s, self.interval(time_s)[0])
+
+    def outages(self, begin_s: float, end_s: float) -> Iterator[tuple[float, float]]:
+        """Yield the begin and end of each time offline, as far as it lies between two times."""
+        while begin_s < end_s:
+            up_s, down_s = self.interval(begin_s)
+            if up_s > begin_s:
+                yield begin_s, min(up_s, end_s)
+            begin_s = down_s
 
     def done(self, time_s: float, work_s: float) -> float:
         """Return the end time of a transfer that begins at ``time_s`` and needs ``work_s`` of online time.

@@ -121,7 +121,8 @@ def warn_of_unused(
             logger.warning(text, pattern)
         if unused := [name for name in device.seconds if to_standardized_name(name) not in called]:
             logger.warning(
-                "devices: 'seconds' of %r slowed nothing for %s, which these actors never handled; %s",
+                "devices: 'seconds' of %r slowed nothing for %s, which these actors never handled; %s. "
+                "Measurements, such as tests, take no simulated time",
                 pattern,
                 ", ".join(map(repr, unused)),
                 f"they handled {', '.join(sorted(called))}" if called else "none of their handlers ran",

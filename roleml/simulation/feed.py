@@ -31,6 +31,8 @@ class Feed(Sink):
         super().__init__(logging.WARNING)
         #: true if metrics also stay in memory, for the outcome of the run
         self.keeps_metrics = True
+        #: the number of actors here, if their accounts are recorded
+        self.recorded_actors = 0
         #: the number of tasks whose handlers have ended; threads may lose a count
         self.tasks_ended = 0
         #: the number of entries of metrics, and of the application's handlers that have returned

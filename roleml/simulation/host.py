@@ -91,8 +91,11 @@ class Host:
         """Choose whether to `keep` metrics in memory, and to `pass_on` metrics and warnings to `logged`.
 
         With `logs`, it also gets the level INFO after :meth:`begin`, but nothing of `log_remote: false`.
+        The actors then record their accounts, too.
         """
         self._feed.keeps_metrics, self._feeds_logs = keep, logs
+        if logs:
+            self._feed.recorded_actors = len(self._configs) + len(self._chosen)
         if pass_on:
             names: dict[str, bool] = {}
             for each in self._configs:
@@ -277,6 +280,13 @@ class Host:
         """Return the report of each actor that is not dormant, or of those that have one of these names."""
         wanted = (each for name, each in self._made.items() if names is None or name in names)
         return {name: report for each in wanted for name, report in each.reports().items()}
+
+    def accounts(self, known: Mapping[str, Mapping[str, int]]) -> list[dict[str, Any]]:
+        """Export the accounts that have any content, without the `known` entries: see `AccountFiles`."""
+        exports = (
+            each for name, process in self._made.items() for each in process.accounts(known.get(name, {}))
+        )
+        return [export for export in exports if export["count"] or export["partners"]]
 
     def paced(self) -> dict[str, set[str]]:
         """Return the channels whose handlers have run, for the actors whose devices slow them."""

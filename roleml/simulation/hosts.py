@@ -164,6 +164,7 @@ class Hosts:
                 if self._experiment.devices:
                     warn_of_unused(self._experiment.devices, self.names, _merged(self._everywhere("paced")))
                 reports = self._everywhere("reports") if self._record.folder else []
+                self._record.add_accounts(lambda known: chain(*self._everywhere("accounts", known)))
                 self._record.finish(self._grouping.without_groups(_merged(reports)))
             elif isinstance(error, Exception):
                 add_frames(error)
@@ -305,10 +306,10 @@ class Hosts:
             if not self._rescue.has_moved(worker):
                 raise
 
-    def _where_possible(self, method: str) -> list[Any]:
+    def _where_possible(self, method: str, *args: Any) -> list[Any]:
         """Call a method of all hosts, and return the values of those that answer soon."""
-        answers = [worker.ask(method) for worker in self._workers]
-        values, end_s = [getattr(self.here, method)()], time.monotonic() + SURVEY_S
+        answers = [worker.ask(method, *args) for worker in self._workers]
+        values, end_s = [getattr(self.here, method)(*args)], time.monotonic() + SURVEY_S
         for answer in answers:
             with suppress(queue.Empty, WorkerEndedError):
                 values.append(answer.get(max(0.0, end_s - time.monotonic())))
@@ -317,6 +318,7 @@ class Hosts:
     def _survey(self) -> None:
         if self._record.folder is not None:
             self._record.add_reports(self._grouping.without_groups(_merged(self._where_possible("reports"))))
+            self._record.add_accounts(lambda known: chain(*self._where_possible("accounts", known)))
 
     def _look(self) -> None:
         self._record.tracker.set_busy(chain.from_iterable(self._where_possible("busy")))

@@ -12,19 +12,29 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Step, Steps
 from roleml.simulation.devices import Device
 from roleml.simulation.outages import VisibleOutages
 from roleml.simulation.timeline import Timeline
+
+#: the number of outages within one transfer that keep their places; further ones are added up
+_MOST_OUTAGES = 3
+_ANSWERS = (Kind.ACCEPTED, Kind.RESULT)
 
 
 class _Pipe:
     """One direction of a connection. Messages keep their order, and each has its own delay.
 
     A message occupies the pipe for its size divided by the rate. The latency is added to that, and does not
-    occupy the pipe.
+    occupy the pipe. A measurement takes no time, even during an outage. It only waits for earlier requests
+    and events between the same two roles, whose order is promised.
     """
 
-    def __init__(self, device: Device, rate: float, timeline: Timeline, purpose: str) -> None:
+    def __init__(
+        self, device: Device, rate: float, timeline: Timeline, purpose: str, actor: str = ""
+    ) -> None:
+        self._actor = actor
+        self._phase = UPLOADING if purpose == "up" else DOWNLOADING
         self._device = device
         self._rate = rate
         self._timeline = timeline
@@ -32,6 +42,9 @@ class _Pipe:
         self._lock = threading.Lock()
         self._letting_out = threading.RLock()  # held while a message leaves, to keep the order
         self._waiting: deque[Callable[[], None]] = deque()
+        self._measurements: dict[Callable[[], None], None] = {}
+        #: the time at which each request and event in the pipe is due, by source and target, and then by id
+        self._ordered: dict[tuple[Address, Address], dict[str, float]] = {}
         self._free_s = 0.0
         self._last_s = 0.0
         self._broken = False
@@ -42,6 +55,74 @@ class _Pipe:
                 return
             self._waiting.append(out)
             self._timeline.at(self._due_s(nbytes) if self._timeline.runs else 0.0, self._let_out)
+
+    def push_message(
+        self, envelopes: Sequence[Envelope], nbytes: int, out: Callable[[list[Envelope]], None]
+    ) -> None:
+        """Work like `push`. `out` gets the envelopes, whose notes then have the time in this pipe."""
+        if not (envelopes and self._timeline.runs):
+            self.push(nbytes, partial(out, list(envelopes)))
+            return
+        note = envelopes[0].note
+        with self._lock:
+            if self._broken:
+                return
+            now_s = self._timeline.now_s
+            if note is not None and note.purpose == MEASUREMENT:
+                for envelope in envelopes:
+                    self._push_measurement(envelope, now_s, partial(out, [envelope]))
+                return
+            due_s = self._due_s(0 if note and note.purpose else nbytes)
+            for envelope in envelopes:
+                self._keep_order(envelope, now_s, due_s)
+            if note is not None and now_s < due_s < math.inf:
+                steps = self._steps(now_s, due_s, envelopes[0].channel)
+                envelopes = [_with_transfer(envelope, steps) for envelope in envelopes]
+            self._waiting.append(partial(out, list(envelopes)))
+            self._timeline.at(due_s, self._let_out)
+
+    def _keep_order(self, envelope: Envelope, now_s: float, due_s: float) -> None:
+        """Remember when a request or event is due. Forget a task that is cancelled, and what has left."""
+        if envelope.kind in _ANSWERS or envelope.kind is Kind.CONTROL:
+            return
+        due = self._ordered.setdefault((envelope.source, envelope.target), {})
+        name = envelope.id or envelope.channel
+        due.pop(name, None)
+        while due and next(iter(due.values())) < now_s:
+            del due[next(iter(due))]
+        if envelope.kind is not Kind.CANCEL:
+            due[name] = due_s
+
+    def _push_measurement(self, envelope: Envelope, now_s: float, out: Callable[[], None]) -> None:
+        due_s = now_s
+        if envelope.kind not in _ANSWERS:
+            earlier = self._ordered.get((envelope.source, envelope.target), {})
+            due_s = max([now_s, *earlier.values()])
+            self._keep_order(envelope, now_s, due_s)
+        self._measurements[out] = None
+        self._timeline.at(due_s, partial(self._let_measurement_out, out))
+
+    def _let_measurement_out(self, out: Callable[[], None]) -> None:
+        with self._letting_out:
+            try:
+                del self._measurements[out]
+            except KeyError:  # flushed before it was due, or dropped
+                return
+            out()
+
+    def _steps(self, begin_s: float, end_s: float, channel: str) -> Steps:
+        """Divide a message's time in this pipe into the device's outages, and the transfer between them."""
+        seconds: list[float] = []  # alternately online and offline
+        for down_s, up_s in self._device.online.outages(begin_s, end_s):
+            seconds += [down_s - begin_s, up_s - down_s]
+            begin_s = up_s
+        seconds.append(end_s - begin_s)
+        rest = seconds[2 * _MOST_OUTAGES :]
+        seconds[2 * _MOST_OUTAGES :] = [sum(rest[::2]), sum(rest[1::2])]
+        phases = (self._phase, OFFLINE)
+        return tuple(
+            Step(self._actor, phases[i % 2], each, channel) for i, each in enumerate(seconds) if each > 0
+        )
 
     def _due_s(self, nbytes: int) -> float:
         device = self._device
@@ -64,12 +145,15 @@ class _Pipe:
         with self._lock:
             self._broken = True
             self._waiting.clear()
+            self._measurements.clear()
 
     def flush(self) -> None:
         """Let all messages out immediately."""
         with self._letting_out:
             while self._waiting:
                 self._let_out()
+            for out in list(self._measurements):
+                self._let_measurement_out(out)
 
     def _let_out(self) -> None:
         with self._letting_out:
@@ -78,6 +162,12 @@ class _Pipe:
             except IndexError:  # flushed before it was due, or dropped
                 return
             out()
+
+
+def _with_transfer(envelope: Envelope, steps: Steps) -> Envelope:
+    """Return an envelope whose note has further steps of its transfer."""
+    assert envelope.note is not None
+    return envelope._replace(note=envelope.note._replace(transfer=envelope.note.transfer + steps))
 
 
 class SimulatedTransport(Transport):
@@ -93,8 +183,8 @@ class SimulatedTransport(Transport):
         self.connects_processes = transport.connects_processes
         self.stop_deadline = transport.stop_deadline
         self._transport = transport
-        self._up = _Pipe(device, device.up_bytes_per_s, timeline, "up")
-        self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down")
+        self._up = _Pipe(device, device.up_bytes_per_s, timeline, "up", self.name)
+        self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down", self.name)
         self._receiver: Receiver
         self._crashed = False
         self._outages = VisibleOutages(transport, device.online, timeline)
@@ -126,10 +216,14 @@ class SimulatedTransport(Transport):
             for envelope in envelopes:
                 self._receiver.returned(envelope, Absence.STOPPED)
             return
-        self._up.push(body.nbytes, partial(self._transport.send, list(envelopes), body.snapshot()))
+        copy = body.snapshot()
+        self._up.push_message(envelopes, body.nbytes, lambda sent: self._transport.send(sent, copy))
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
-        self._up.push(body.nbytes, partial(self._transport.publish, envelope, body.snapshot(), stamps))
+        copy = body.snapshot()
+        self._up.push_message(
+            [envelope], body.nbytes, lambda sent: self._transport.publish(sent[0], copy, stamps)
+        )
 
     def stop(self) -> None:
         self._outages.stop()
@@ -204,7 +298,7 @@ class _Delayed:
             self._confirm(envelope)
         elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
             self._outages.remind()
-        self._down.push(body.nbytes, partial(self._take, envelope, body))
+        self._down.push_message([envelope], body.nbytes, lambda arrived: self._take(arrived[0], body))
 
     def _confirm(self, task: Envelope) -> None:
         """Tell the caller that its task is stored, as RabbitMQ would. Then `call_task` returns."""

@@ -13,6 +13,8 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.experiments.ranges import drawn
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
+from roleml.shared.accounting.notes import MEASUREMENT
+from roleml.shared.accounting.scopes import current_purpose
 from roleml.shared.training_time import training_pace
 from roleml.simulation.devices import TRAINED, Device
 from roleml.simulation.timeline import Timeline
@@ -27,6 +29,7 @@ class Pacer:
     If a handler calls its own actor, the processor time is counted only once.
 
     With ``seconds`` for its channel, the thread pauses after a handler until that much time has passed.
+    Measurements are never slowed.
     """
 
     def __init__(self, device: Device, timeline: Timeline, seen: set[str] | None = None) -> None:
@@ -41,7 +44,7 @@ class Pacer:
         self._draws: dict[str, random.Random] = {}
 
     def __call__(self, request: Request, work: Callable[[], Any]) -> Any:
-        if request.kind is Kind.CONTROL:
+        if request.kind is Kind.CONTROL or current_purpose.get() == MEASUREMENT:
             return work()
         if request.target[1] != NATIVE_ROLE_NAME:
             self._seen.add(request.channel)

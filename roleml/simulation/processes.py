@@ -8,13 +8,15 @@ import os
 import queue
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor, when_pickled
+from roleml.core.actor.actor import Actor, mailbox_of, when_pickled
 from roleml.core.actor.reports import Report
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.value_types import without_empty
@@ -23,6 +25,7 @@ from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message, as_message
 from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.entries import Entry
+from roleml.messaging.account import Account
 from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
@@ -39,6 +42,9 @@ from roleml.simulation.pickles import PickleWarnings
 from roleml.simulation.timeline import Timeline
 
 logger = logging.getLogger("roleml.simulation")
+
+#: the number of outages of a device that one survey records
+_MOST_OUTAGES = 200
 
 Listener = Callable[[str, BaseException | None], None]
 
@@ -84,6 +90,9 @@ class SimulatedProcess:
         self._crashes_not_awaited = 0
         #: for each crash, whether a restart has followed
         self._restarts: queue.SimpleQueue[bool] = queue.SimpleQueue()
+        #: the accounts of the processes that have not been exported since their end, if the run is recorded
+        self._accounts: list[Account] = []
+        self._outages_until_s = 0.0
         self.actor = self._build(config)
 
     @property
@@ -105,6 +114,23 @@ class SimulatedProcess:
         """Return the report of the actor by its name, or those of the clients that it stands for."""
         report = self.report()
         return {self._config["name"]: report} if self.group is None else self.group.reports(report)
+
+    def accounts(self, known: Mapping[str, int]) -> list[dict[str, Any]]:
+        """Export the account of each process of this actor, with the outages of its device so far."""
+        accounts = list(self._accounts)
+        if not accounts:
+            return []
+        del self._accounts[: len(accounts) - 1]
+        log = accounts[-1].start_log(self._feed.recorded_actors)
+        now_s = self._timeline.now_s
+        offset_s = time.monotonic() - now_s
+        for availability in (self.device.online, self.device.running):
+            outages = list(islice(availability.outages(self._outages_until_s, now_s), _MOST_OUTAGES))
+            with accounts[-1].lock:
+                for down_s, up_s in outages:
+                    log.add_outage(self._config["name"], offset_s + down_s, offset_s + up_s)
+        self._outages_until_s = now_s
+        return [account.export(known) for account in accounts]
 
     def when_returned(self, listener: Listener) -> None:
         """See `BaseActor.when_returned`. After a final crash, all roles count as returned."""
@@ -192,6 +218,9 @@ class SimulatedProcess:
         builder.load_config(own)
         with wrapped_transports(self._wrap):
             actor = builder.build()
+        if self._feed.recorded_actors and CLIENTS not in config:
+            self._accounts.append(mailbox_of(actor).account)
+            self._accounts[-1].start_log(self._feed.recorded_actors)
         if CLIENTS in config:
             self._add_group(actor, config[CLIENTS])
         else:

@@ -28,6 +28,7 @@ from roleml.core.status import Status, StatusControl, StatusError, StatusTransfe
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.exceptions import HandshakeError, MessagingError
+from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.server import Pace
 from roleml.messaging.stats import Sent
@@ -575,6 +576,11 @@ class Actor(BaseActor):
 
     def _before_stop(self) -> None:
         self.native_role.end()
+
+
+def mailbox_of(actor: BaseActor) -> Mailbox:
+    """Return the mailbox of an actor, through which recorders reach its account and those of others."""
+    return actor._mailbox
 
 
 def when_pickled(actor: BaseActor, listener: Callable[[Envelope, Body], object]) -> None:

@@ -22,6 +22,7 @@ from roleml.messaging.exceptions import CodecError, MessagingError
 from roleml.messaging.filters import UNSTAMPED, stamps_of
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
+from roleml.shared.accounting.scopes import current_purpose
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.managers.event")
@@ -103,7 +104,9 @@ class EventSources:
                 logger.debug("emitting %s with args %s", source.origin, dict(message.args))
             with source.order:
                 source.sequence += 1
-                self._events.distribute(source.origin, source.sequence, lambda: message)
+                self._events.distribute(
+                    source.origin, source.sequence, lambda: message, current_purpose.get()
+                )
                 if source.remote:
                     self._publish(source, message)
 
@@ -122,7 +125,7 @@ class EventSources:
         me, channel = source.origin
         stamps = stamps_of(message.args) if self._mailbox.transport.needs_stamps else UNSTAMPED
         try:
-            self._mailbox.publish(me, channel, source.sequence, message, stamps)
+            self._mailbox.publish(me, channel, source.sequence, message, stamps, source.remote)
         except CodecError as e:
             # The emitter should know of an undeliverable event, but need not handle it: log it as an error.
             logger.error("%s was not sent to other actors: %s", source.origin, e)

@@ -27,6 +27,7 @@ from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
+from roleml.shared.accounting.notes import LEARNING
 from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
 from roleml.shared.executors import Started
 
@@ -74,10 +75,15 @@ class Events:
                     result.append(None)
             return result[0]
 
-        self.distribute((envelope.source, envelope.channel), envelope.sequence, read)
+        purpose = LEARNING if envelope.note is None else envelope.note.purpose
+        self.distribute((envelope.source, envelope.channel), envelope.sequence, read, purpose)
 
     def distribute(
-        self, origin: tuple[Address, str], sequence: int, read: Callable[[], Message | None]
+        self,
+        origin: tuple[Address, str],
+        sequence: int,
+        read: Callable[[], Message | None],
+        purpose: int | None = LEARNING,
     ) -> None:
         """Let each local subscription to this channel take the event in its turn."""
         inlet = self._inlets.find(origin)
@@ -85,7 +91,7 @@ class Events:
             logger.debug("%s/%s.%s has no more subscribers in this actor", *origin[0], origin[1])
             return
         for each in inlet.all():
-            job = partial(self._handle, inlet, each, sequence, read)
+            job = partial(self._handle, inlet, each, sequence, read, purpose)
             self._event_dispatch.schedule(
                 each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job)
             )
@@ -96,6 +102,7 @@ class Events:
         subscription: Subscription,
         sequence: int,
         read: Callable[[], Message | None],
+        purpose: int | None,
         started: Started,
     ) -> None:
         message = subscription.take(sequence, read)
@@ -105,7 +112,13 @@ class Events:
         if subscription.ended:  # a `once` subscription: tell the source in another thread
             self._mailbox.executor.submit(("end", inlet.origin), lambda _: self._end(inlet, [subscription]))
         work = partial(subscription.handler, source, *message)
-        self._event_dispatch.run(subscription.subscriber, source, channel, message, work, started)
+        name = subscription.subscriber
+        account = self._mailbox.account
+        if purpose or account.log is not None:
+            run = partial(self._event_dispatch.run, name, source, channel, message, work, started)
+            account.run_local((None, purpose), source, (account.actor, name), channel, run)
+        else:
+            self._event_dispatch.run(name, source, channel, message, work, started)
 
     def await_handlers(self, deadline: Deadline, role: str | None = None) -> None:
         """Wait until the handlers have begun for all events that were emitted here or have arrived.

@@ -27,6 +27,7 @@ from roleml.core.context import Context
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
+from roleml.messaging.account import ACCOUNT
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Kind
 from roleml.messaging.mailbox import EXPLAIN, Mailbox
@@ -79,6 +80,7 @@ def make_mailbox(
         from roleml.core.actor.tracing import OpenTelemetryTracing
 
         mailbox.server.tracing = OpenTelemetryTracing()
+        mailbox.account.is_active = True
     return mailbox
 
 
@@ -135,6 +137,7 @@ def wire(
         EXPLAIN: calls.explain,
         PARAMETERS: calls.describe,
         REPORT: lambda _: report(),
+        ACCOUNT: lambda request: mailbox.account.export(*request.content),
         **members.controls(),
         **parts.handshakes.controls(),
     }

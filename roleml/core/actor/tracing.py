@@ -2,11 +2,54 @@
 
 from __future__ import annotations
 
+import threading
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 
 import roleml
 from roleml.messaging.envelope import Address, Kind
+from roleml.shared.accounting.notes import MEASUREMENT
+from roleml.shared.accounting.scopes import Call, current_purpose
+
+
+class _CallSpan:
+    """The span of a call. It ends with the last reply, and has the bytes and phases from the account."""
+
+    def __init__(self, span: Any) -> None:
+        self._span = span
+        self._lock = threading.Lock()
+        #: the calls without a reply, and the block that sends them
+        self._open = 1
+        self._bytes: Counter[str] = Counter()
+        self._last: Call | None = None
+
+    def follow(self, calls: Sequence[Call]) -> None:
+        """Keep the span open until these calls have ended. They have not been sent yet."""
+        self._open += len(calls)
+        for call in calls:
+            call.on_end = self.release
+
+    def release(self, call: Call | None = None) -> None:
+        """Note the end of a call, or of the block that has sent them. The last of these ends the span."""
+        with self._lock:
+            if call is not None:
+                self._last = call
+                self._bytes["roleml.request_bytes"] += call.request.nbytes
+                self._bytes["roleml.reply_bytes"] += call.reply_bytes
+            self._open -= 1
+            if self._open:
+                return
+        if self._last is not None:
+            seconds: dict[str, float] = {}
+            for step in self._last.steps(nested=False):
+                name = f"roleml.seconds.{step.phase.replace(' ', '_')}"
+                seconds[name] = seconds.get(name, 0.0) + step.seconds
+            self._span.set_attributes(
+                {**self._bytes, **seconds, "roleml.slowest": "/".join(self._last.target)}
+            )
+        self._span.end()
 
 
 class OpenTelemetryTracing:
@@ -28,15 +71,18 @@ class OpenTelemetryTracing:
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
             _provide()
         self._kinds = trace.SpanKind
+        self._use_span = trace.use_span
+        #: the spans of the running blocks of `asking`, by their `traceparent`
+        self._asking: dict[str, _CallSpan] = {}
         self._propagator = TraceContextTextMapPropagator()
         self._tracer = trace.get_tracer("roleml", roleml.__version__)
 
     @contextmanager
     def asking(self, kind: Kind, source: Address, targets: Sequence[Address], channel: str) -> Iterator[str]:
-        """Open the span of a call. A service's lasts until the reply, others until the request is sent."""
+        """Open the span of a call. It lasts through the block, and until the calls that it follows end."""
         several = len({target[1] for target in targets}) != 1
         name = f"{targets[0][1] if targets and not several else 'group'}.{channel}"
-        with self._tracer.start_as_current_span(
+        span = self._tracer.start_span(
             name,
             kind=self._kinds.CLIENT if kind is Kind.SERVICE else self._kinds.PRODUCER,
             attributes={
@@ -45,10 +91,25 @@ class OpenTelemetryTracing:
                 "roleml.targets": ["/".join(target) for target in targets],
                 "roleml.channel": channel,
             },
-        ):
-            carrier: dict[str, str] = {}
-            self._propagator.inject(carrier)
-            yield carrier.get("traceparent", "")
+        )
+        if current_purpose.get() == MEASUREMENT:
+            span.set_attribute("roleml.measurement", True)
+        followed = _CallSpan(span)
+        carrier = {"traceparent": ""}
+        try:
+            with self._use_span(span):
+                self._propagator.inject(carrier)
+                self._asking[carrier["traceparent"]] = followed
+                yield carrier["traceparent"]
+        finally:
+            self._asking.pop(carrier["traceparent"], None)
+            followed.release()
+
+    def follow(self, trace: str, calls: Sequence[Call]) -> None:
+        """Let the span of `trace` take its end, its bytes and its phases from the account's calls."""
+        followed = self._asking.get(trace)
+        if followed is not None:
+            followed.follow(calls)
 
     @contextmanager
     def serving(

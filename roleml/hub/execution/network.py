@@ -87,6 +87,7 @@ class _RunTransport(Transport):
         self._inner = inner
         self._network = network
         self._at_hub = at_hub
+        self.reveals_times = at_hub
         self._receiver: Receiver
         self.keeps_tasks = inner.keeps_tasks
         self.stop_deadline = inner.stop_deadline

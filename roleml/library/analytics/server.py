@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from roleml.core.actor.meter import counting
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -18,7 +19,6 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.analytics.integers import Array, unpack
-from roleml.library.models.parameters import size_of
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.secure_sums import SecureSums
@@ -84,7 +84,7 @@ class TableServer(Role):
         self.members: list[RoleInstanceID] = []
         #: grows whenever a member may have missed a message
         self.changes = 0
-        #: the size of all arrays that were transferred, to the clients and back
+        #: the bytes that the runtime has counted for all work within `completely`
         self.nbytes = 0
         #: true if offline clients are waited for until the deadline, and a sum may then lack some
         self.waits = False
@@ -130,10 +130,13 @@ class TableServer(Role):
                 {c: r for c, r in self._reasons.items() if c not in members},
             )
             try:
-                result = work()
+                with counting(self) as cost:
+                    result = work()
             except _Incomplete:
                 self.changes += 1
                 continue
+            finally:
+                self.nbytes += cost.nbytes
             for client in members:
                 self._failures.pop(client, None)
             return result
@@ -158,7 +161,6 @@ class TableServer(Role):
         except TooFewClientsError as error:
             reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
             raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
-        self.nbytes += total.nbytes
         if missing := set(self.members) - set(total.clients):
             raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
         return dict(total.values)
@@ -177,14 +179,12 @@ class TableServer(Role):
         """
         values, reasons = {}, dict.fromkeys(self.members, "it has not answered before the deadline")
         lost = set()
-        self.nbytes += len(self.members) * size_of(payloads)
         messages = dict.fromkeys(self.members, Message({}, payloads))
         some = some and (self.waits or not self.__waits_for_all)  # a restarted client fails once
         waits = self.waits or self.__waits_for_all
         for answer in self.clients.ask(task, messages, timeout_s=self.deadline_s, waits=waits):
             try:
                 values[answer.client] = read(answer.result())
-                self.nbytes += size_of(answer.value)
                 del reasons[answer.client]
             except (ValueError, RoleInteractionError) as error:
                 reasons[answer.client] = str(error)

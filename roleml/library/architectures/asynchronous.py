@@ -21,7 +21,6 @@ from roleml.library.models.parameters import apply_change
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
-from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 from roleml.shared.options import Option
 from roleml.shared.shares import share_of
@@ -183,7 +182,6 @@ class BufferedServer(Coordinator):
         limit = self.fedbuff.max_staleness
         if limit is not None and staleness > limit and answer.error is None:
             this.late.add(answer.client)
-            this.nbytes += size_of_update(named(answer.value).get("update"))
         elif staleness or answer.client in total.round.answers:
             total.add(answer, late_weight=(1 + staleness) ** -self.fedbuff.staleness_power)
         else:

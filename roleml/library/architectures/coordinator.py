@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -12,7 +13,6 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
-from roleml.library.models.parameters import size_of
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
@@ -116,7 +116,7 @@ class Coordinator(BaseCoordinator):
     def train_round(self, this: Round) -> None:
         """Train for a round, and leave the result in `model`. By default, average the models of all clients.
 
-        Record in `this` who has answered, and the bytes. `train_groups` does so.
+        Record in `this` who has answered. `train_groups` does so.
         """
         (params,) = self.train_groups(this, [(self.model().get_params(), self.clients())])
         self.model().set_params(params)
@@ -140,11 +140,9 @@ class Coordinator(BaseCoordinator):
         return [total.next_model() for total in sums]
 
     def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
-        """Call a task of clients, and yield answers until the quorum or the deadline. Count the bytes."""
-        this.nbytes += sum(size_of(message.payloads) for message in messages.values())
+        """Call a task of clients, and yield answers until the quorum or the deadline."""
         failed = []
         for answer in self._round_runner.ask(this, task, messages, pool=self.pool):
-            this.nbytes += size_of(answer.value)
             if answer.error is None:
                 self.__errors = None
             elif self.__errors is not None:
@@ -220,7 +218,7 @@ class Coordinator(BaseCoordinator):
 
         def train_ahead() -> None:
             load_tested_models = self._snapshot_models()
-            following = self.__train_until_merged(this.number + 1, this.cohort.rounds, spent_s)
+            following = self.__train_metered(this.number + 1, this.cohort.rounds, spent_s)
             self.__trained_ahead = (following, self._snapshot_models())
             load_tested_models()
 
@@ -236,11 +234,16 @@ class Coordinator(BaseCoordinator):
     def __next_round(self, progress: Progress, rounds: int) -> Round | str:
         """Train the next round, unless that was done during a test. Return it, or why the run ends."""
         if self.__trained_ahead is None:
-            return self.__train_until_merged(progress.rounds_done, rounds, progress.seconds)
+            return self.__train_metered(progress.rounds_done, rounds, progress.seconds)
         this, load_models = self.__trained_ahead
         self.__trained_ahead = None
         load_models()
         return this
+
+    def __train_metered(self, number: int, rounds: int, spent_s: float) -> Round | str:
+        """Work like `__train_until_merged`, and give the round the cost of all its attempts."""
+        train = partial(self.__train_until_merged, number, rounds, spent_s)
+        return self._train_with_meter(train, seamless=bool(self.__cancel_turns))
 
     def __train_until_merged(self, number: int, rounds: int, spent_s: float) -> Round | str:
         """Call `train_round`, and again while absent clients leave it without any update.
@@ -250,7 +253,7 @@ class Coordinator(BaseCoordinator):
         began_s = time.perf_counter()
         round_key = self._round_key(number)
         keys = (round_key and f"{round_key}/{call}" for call in count())
-        nbytes = attempt = missed_deadlines = 0
+        attempt = missed_deadlines = 0
         pause_s = LOOK_EVERY_S
         while True:
             self.pool.wait_for(1)
@@ -258,7 +261,7 @@ class Coordinator(BaseCoordinator):
             stretch = 2 ** (missed_deadlines % _MOST_DOUBLINGS)
             self._round_runner.begin_round(number, keys, waits=self._waits, attempt=attempt, stretch=stretch)
             waited_s = time.perf_counter() - began_s
-            this = self.__attempt_round(number, rounds, nbytes)
+            this = self.__attempt_round(number, rounds)
             this.seconds = time.perf_counter() - began_s
             this.waited_s += waited_s
             if not self.__lacks_clients(this, arrivals):
@@ -269,7 +272,6 @@ class Coordinator(BaseCoordinator):
             self._round_runner.warn_of_long_wait(this)
             if self.__is_out_of_time(spent_s + this.seconds):
                 return f"round {this.shown} has found too few clients within 'max_seconds'; see 'at_least'"
-            nbytes = this.nbytes
             attempt += 1
             if this.late:
                 missed_deadlines += 1
@@ -280,12 +282,11 @@ class Coordinator(BaseCoordinator):
             if self.pool.arrivals != arrivals:
                 pause_s = LOOK_EVERY_S
 
-    def __attempt_round(self, number: int, rounds: int, nbytes: int) -> Round:
-        """Call `train_round` once, and return its record. `nbytes` were sent in earlier attempts."""
+    def __attempt_round(self, number: int, rounds: int) -> Round:
+        """Call `train_round` once, and return its record."""
         known = len(self.pool.all())
         cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
         this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
-        this.nbytes = nbytes
         self.__errors = []
         self.train_round(this)
         if not (this.answers or this.late_answers):

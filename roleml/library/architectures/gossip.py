@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, Any, Literal
 
+from roleml.core.actor.meter import counting, restore_caused_bytes
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
@@ -37,8 +38,9 @@ from roleml.library.rounds.participation import Participation, answers_needed
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.quorum import AnswerCount
 from roleml.library.rounds.round import Round
-from roleml.library.updates.pipeline import Pipeline, size_of_update
+from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Stage
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.errors import option_error
 from roleml.shared.options import Option
 from roleml.shared.suggestions import did_you_mean
@@ -139,7 +141,8 @@ class Peer(Role):
         self._join_run(observer, **start)
         if self.mixed[0] != number:
             neighbours = self.neighbours()
-            offers = self._fetch_offers(number, sorted(set(neighbours) - set(absent)), waits, deadline_s)
+            with counting(self) as cost:
+                offers = self._fetch_offers(number, sorted(set(neighbours) - set(absent)), waits, deadline_s)
             if offers is None:
                 return None
             updates = {peer: each["update"] for peer, each in offers.items()}
@@ -148,7 +151,7 @@ class Peer(Role):
                 if self.mixed[0] != number and self.offer[0] <= number:
                     if len(offers) >= answers_needed(at_least, len(neighbours)):
                         self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
-                    self.mixed = number, sum(map(size_of_update, updates.values()))
+                    self.mixed = number, cost.nbytes
         return {"model": self.params, "nbytes": self.mixed[1]}
 
     def _fetch_offers(
@@ -185,14 +188,12 @@ class Peer(Role):
         arrived = {peer: self.inbox.pop(peer) for peer in list(self.inbox)}
         self._merge(number, arrived, dict.fromkeys(arrived, 1.0), 1.0)
         answer = self._train(**request)
-        nbytes = 0
         online = sorted(set(self.neighbours()) - self.pool.away())
-        if online:
-            peer = random.Random(f"{self.ctx.seed}/{self.id}/{number}").choice(online)
-            update = self.steps.pack(self.params, self.params, self)[0]
-            self._push(peer, update)
-            nbytes = size_of_update(update)
-        return {**answer, "model": self.params, "nbytes": nbytes}
+        with counting(self) as cost:  # an observer of an earlier release needs the bytes
+            if online:
+                peer = random.Random(f"{self.ctx.seed}/{self.id}/{number}").choice(online)
+                self._push(peer, self.steps.pack(self.params, self.params, self)[0])
+        return {**answer, "model": self.params, "nbytes": cost.nbytes}
 
     def _push(self, peer: RoleInstanceID, update: Any) -> None:
         """Send a model to a neighbour without waiting. It replaces an earlier one that has not arrived."""
@@ -227,7 +228,8 @@ class Peer(Role):
         """Fetch this peer's parameters from the observer, if the `run` is new or a restart has lost them."""
         self.merging.entries = Entries(kinds)
         if run != self.run:
-            self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts its restart
+            with measuring():  # peers can make the first weights from a common seed
+                self.params = self.call_task(observer, "get-own-model").result()  # a task outlasts a restart
             self.run = run
             self.offer = (-1, None)
             self.mixed = (-1, 0)
@@ -310,6 +312,7 @@ class GossipObserver(Observer):
             return self.aggregation.sent(self.model().get_params())
         return self.models().get(_trainer_of(peer), self.first_params)
 
+    @measuring(messages_only=True)
     def train_round(self, this: Round) -> None:
         """Let all peers train and then average, or with `mode: push` let them take a round's turns."""
         assert self._progress is not None
@@ -387,7 +390,7 @@ class GossipObserver(Observer):
                 break
 
     def _record_answer(self, answer: Answer, this: Round) -> None:
-        """Note a peer's outcome and bytes in the round, and keep its model if the answer has one."""
+        """Note a peer's outcome in the round, and keep its model if the answer has one."""
         client = _trainer_of(answer.client)
         this.asked.add(client)
         if answer.lost:
@@ -401,8 +404,7 @@ class GossipObserver(Observer):
             if "model" in report:
                 self.models()[client] = report.pop("model")
                 nbytes = report.pop("nbytes")
-                this.nbytes += nbytes
-                this.update_nbytes += nbytes
+                restore_caused_bytes(self, answer.client, nbytes, nbytes)
             if report.get("data_size") == 0:
                 self.aggregation.leave_out(client, this)
             elif report:

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+from roleml.core.actor.meter import counting
 from roleml.core.context import RoleInstanceID, check_name
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Task
@@ -134,7 +135,13 @@ class EdgeAggregator(Role):
             while done["rounds"] < rounds:
                 number = first + done["rounds"]
                 self._runner.begin_round(number, key and f"{key}/{number}", waits=waits, **(retry or {}))
-                self.done = done = self._take_step(done, number, first + rounds, training)
+                earlier = done["below"]
+                with counting(self) as cost:
+                    done = self._take_step(done, number, first + rounds, training)
+                # an answer from a checkpoint must still tell its cost
+                done["below"]["nbytes"] = earlier.get("nbytes", 0) + cost.nbytes
+                done["below"]["update_nbytes"] = earlier.get("update_nbytes", 0) + cost.update_bytes
+                self.done = done
                 if key and done["rounds"] < rounds:
                     self.save_checkpoint()
             self.done = {}

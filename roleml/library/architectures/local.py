@@ -8,6 +8,7 @@ from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.errors import option_error
 
 
@@ -22,11 +23,11 @@ class LocalObserver(Observer):
         clients = self.clients()
         models = self.models()
         first = self.first_params
-        trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
+        with measuring(messages_only=True):  # the models travel only to be tested
+            trained = self.train_groups(this, [(models.get(client, first), [client]) for client in clients])
         models.update(
             (client, own) for client, own in zip(clients, trained, strict=True) if client in this.answers
         )
-        this.nbytes = this.update_nbytes = 0  # the models travel only to be measured
 
 
 class Local(Architecture):

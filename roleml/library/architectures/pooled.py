@@ -8,6 +8,7 @@ from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
+from roleml.shared.accounting.scopes import measuring
 
 
 class PooledCoordinator(Coordinator):
@@ -16,9 +17,9 @@ class PooledCoordinator(Coordinator):
     asks_only_pools = True
 
     def train_round(self, this: Round) -> None:
-        (params,) = self.train_groups(this, [(self.model().get_params(), self.ctx.members("pool"))])
+        with measuring(messages_only=True):  # one machine has the model and the data
+            (params,) = self.train_groups(this, [(self.model().get_params(), self.ctx.members("pool"))])
         self.model().set_params(params)
-        this.nbytes = this.update_nbytes = 0  # one machine has the model and the data
 
 
 class Pooled(Architecture):

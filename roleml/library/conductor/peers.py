@@ -10,6 +10,7 @@ from roleml.core.actor.group.makers import Relationship
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.base import Conductor
 from roleml.messaging.codec import Codec
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.waiting import is_clock_virtual
 
 #: The interval at which the models are compared.
@@ -90,7 +91,8 @@ class PeersConductor(Conductor):
         from roleml.library.peers.consensus import spread  # needs NumPy
 
         trainers = list(Relationship("trainer", self.ctx).targets)
-        models = dict(iter(self.call_group(trainers, "get-model")))
+        with measuring():
+            models = dict(iter(self.call_group(trainers, "get-model")))
         sent = (model for trainer, model in models.items() if trainer.actor_name != self.id.actor_name)
         nbytes = sum(Codec(allow_pickle=True).encode(model).nbytes for model in sent)
         Conductor.measured_bytes.put(self, Conductor.measured_bytes.of(self) + nbytes)

@@ -19,7 +19,7 @@ from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.server_roles import AGGREGATOR, ServerRoles
 from roleml.library.models.entries import Entries
-from roleml.library.models.parameters import non_finite_names, size_of
+from roleml.library.models.parameters import non_finite_names
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.masked_sum import MaskedSum
@@ -71,9 +71,7 @@ class AggregateProtocol:
                 aggregation.leave_out(client, this)
         this.answers.update({client: {} for client in options})
         params = role.model().get_params()  # trainers of one's own may need all names of tied weights
-        this.nbytes += len(options) * size_of(params)
         merged = self.aggregate(options, params, key)
-        this.unseen_nbytes += len(options) * size_of(merged)
         if merged is not None:  # else nobody has samples
             if non_finite_names(merged) - non_finite_names(params):
                 raise RuntimeError(

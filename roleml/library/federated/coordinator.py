@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal
@@ -105,7 +104,7 @@ class FLCoordinator(BaseCoordinator):
             patience: stop after this many rounds without a better `metric`.
             target: stop when `metric` reaches this value.
             max_seconds: stop when the rounds have taken this long.
-            max_bytes: stop when this many bytes of parameters were transferred, to the clients and back.
+            max_bytes: stop when `total_bytes` has reached this number.
             mode: `min` if low values of `metric` are better, and `max` if high values are. For usual metrics,
                 such as `accuracy` and `loss`, it may be omitted.
             scores: further metrics, over the samples of all clients: `f1`, `precision`, `recall`, `auc`,
@@ -193,11 +192,12 @@ class FLCoordinator(BaseCoordinator):
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
                 return reason
-            began_s = time.perf_counter()
+            return self._train_with_meter(partial(run_round, this))
+
+        def run_round(this: Round) -> Round:
             self._round_runner.deadline = self.deadline  # a subclass may replace it
             self._round_runner.begin_round(this.number, self._round_key(this.number), waits=self._waits)
             self._round(this)
-            this.seconds = time.perf_counter() - began_s
             return this
 
         return self._run_rounds(rounds, train)

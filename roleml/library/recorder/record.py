@@ -10,13 +10,14 @@ import logging
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
+from roleml.library.recorder.accounts import AccountFiles
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.library.recorder.progress import OnProgress, Tracker
@@ -81,6 +82,7 @@ class Record:
         self._closed = False
         self._numbers: Counter[RoleInstanceID] = Counter()
         self._gaps: set[str] = set()
+        self._accounts: AccountFiles | None = None
         #: the last report of each actor
         self.reports: dict[str, Any] = {}
         self._ended = threading.Event()
@@ -89,6 +91,10 @@ class Record:
     def __enter__(self) -> Record:
         if self.folder is not None:
             require_writable(self.folder)
+            try:
+                self._accounts = AccountFiles(self.folder)
+            except ValueError as error:
+                self.add_gap(f"the calls of the actors are not recorded: {error}")
         self._write()
         return self
 
@@ -167,6 +173,19 @@ class Record:
         except OSError as error:  # `finish` raises it, if it lasts
             if not self._told_full_disk(error):
                 warn_once(logger, f"the reports of the actors are not recorded: {explain(error)}")
+
+    def add_accounts(
+        self, fetch: Callable[[Mapping[str, Mapping[str, int]]], Iterable[Mapping[str, Any]]]
+    ) -> None:
+        """Write the actors' accounts, if there is a folder. `fetch` gets `AccountFiles.known`."""
+        if self._accounts is None:
+            return
+        exports = list(fetch(self._accounts.known()))
+        try:
+            self._accounts.add(exports)
+        except OSError as error:
+            if not self._told_full_disk(error):
+                self.add_gap(f"calls of the actors could not be written: {explain(error)}")
 
     def add_gap(self, text: str) -> None:
         """Say in the log and in the folder that something is missing."""

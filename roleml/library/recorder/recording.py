@@ -8,23 +8,27 @@ import os
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Container, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import ActorProfile, Context, RoleInstanceID
 from roleml.core.role.metrics import METRICS
+from roleml.library.recorder.accounts import is_valid_export
 from roleml.library.recorder.base import MetricsRecorder
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LogRecorder
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
 from roleml.library.recorder.writers import DEFAULT_FORMATS
+from roleml.messaging.account import ACCOUNT
+from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 
 __all__ = ["ACTORS", "Recording", "Unrecorded", "recorded"]
@@ -180,7 +184,9 @@ class Recording:
     def _look(self, actors: Collection[str], timeout_s: float) -> list[RoleInstanceID]:
         """Ask for reports, and subscribe to roles that are new. Return all sources of these actors."""
         logged, recorded, sources = list[RoleInstanceID](), list[RoleInstanceID](), []
-        for name, report in self._ask(actors, timeout_s).items():
+        reports = self._ask(actors, timeout_s)
+        self._record.add_accounts(partial(self._fetch_accounts, reports, timeout_s))
+        for name, report in reports.items():
             if self.folder is not None and report["log_remote"] and name not in self._logged:
                 self._logged.add(name)
                 logged.append(RoleInstanceID(name, NATIVE_ROLE_NAME))
@@ -201,6 +207,29 @@ class Recording:
             if members:
                 self.actor.ctx.relationships.add_to_relationship(relationship, *members)
         return sources
+
+    def _fetch_accounts(
+        self, actors: Collection[str], timeout_s: float, known: Mapping[str, Mapping[str, int]]
+    ) -> Iterator[Mapping[str, Any]]:
+        """Yield the accounts of actors that have just answered. The first request starts their records."""
+        mailbox = mailbox_of(self.actor)
+        requests = []
+        for name in actors:
+            content = (known.get(name, {}), len(self._names))
+            requests += mailbox.post(Kind.CONTROL, (mailbox.name, ""), [(name, "")], ACCOUNT, content)
+        for request in requests:
+            name = request.target[0]
+            if not request.wait(timeout_s):
+                timeout_s = 0.0
+                mailbox.cancel(request)
+            try:
+                export = request.value()
+            except MessagingError:  # it has left, is busy, or runs an earlier release
+                continue
+            if is_valid_export(name, export):
+                yield export
+            else:
+                self._record.add_gap(f"the account of {name} cannot be read")
 
     def _has_logged_since_earlier(self, source: RoleInstanceID, pid: int, emitted: int) -> bool:
         if not self._earlier:

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.core.actor.meter import Meter
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service
@@ -29,6 +30,8 @@ from roleml.library.rounds.runner import LONG_WAIT_S, RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.unmoved import UnmovedWeights
+from roleml.shared.accounting.notes import LEARNING
+from roleml.shared.accounting.scopes import measuring, working_for
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 from roleml.shared.waiting import is_clock_virtual
@@ -106,6 +109,7 @@ class BaseCoordinator(Role):
         #: the arguments of the last run; None if an earlier version began it
         self.__arguments: list[Any] | None = None
         self.__stored_scores = StoredScores()
+        self.__meter: Meter
         self._running = threading.Lock()
 
     def state_dict(self) -> dict[str, Any]:
@@ -190,6 +194,26 @@ class BaseCoordinator(Role):
 
     def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
         """Train, test and save each round, and return the result. `train` gives a round, or why to stop."""
+        with Meter(self).running() as self.__meter:
+            return self.__run_metered(rounds, train)
+
+    def _train_with_meter(self, train: Callable[[], Round | str], *, seamless: bool = False) -> Round | str:
+        """Train a round, and give it the bytes and seconds that the runtime has counted.
+
+        With `seamless`, clients train on between the rounds, so that time counts as well.
+        """
+        self.__meter.begin_round(seamless=seamless)
+        with working_for(self.__meter, LEARNING):
+            this = train()
+        if isinstance(this, Round):
+            cost = self.__meter.end_round(this.shown)
+            this.nbytes = cost.nbytes
+            this.update_nbytes = cost.update_bytes
+            this.seconds = cost.seconds
+        return this
+
+    def __run_metered(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
+        """Do the work of `_run_rounds`."""
         progress = self.__begin_run(rounds)
         reason = None
         if progress.rounds_done:
@@ -206,7 +230,8 @@ class BaseCoordinator(Role):
             self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)
-            self._test(this)
+            with measuring():
+                self._test(this)
             if unmoved is not None:
                 unmoved.check(self.model(), this)
             self.__add_to_progress(this, progress)
@@ -284,7 +309,8 @@ class BaseCoordinator(Role):
 
     def _tell(self, this: Round) -> None:
         """Emit the event `round-completed`, and log the round's metrics."""
-        self.round_completed.emit(args=this.to_args())
+        with measuring(messages_only=True):
+            self.round_completed.emit(args=this.to_args())
         self.metrics.log(this.number + 1, **this.to_metrics())
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
@@ -361,7 +387,7 @@ class BaseCoordinator(Role):
         else:
             result = this.result
         progress.rounds_done = this.number  # a hierarchy with several steps reports only some rounds
-        progress.add(this.seconds, this.nbytes + this.unseen_nbytes, result)
+        progress.add(this.seconds, this.nbytes, result)
         this.totals = progress.totals()
         progress.clients_validate |= self._round_tests.clients_validate
         if self.goal.metric is not None:
@@ -379,7 +405,8 @@ class BaseCoordinator(Role):
             result = progress.best_result(private=self.updates.private)
         elif (metric := self.goal.metric) is not None:
             self.logger.warning("%s had no value in any round, so the result is the last model", metric)
-        tested = self._test_chosen(progress)
+        with measuring():
+            tested = self._test_chosen(progress)
         if tested:
             if progress.best is None:
                 step = progress.rounds_done
@@ -388,7 +415,8 @@ class BaseCoordinator(Role):
             self.metrics.log(progress.rounds_done, **tested, chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:
-            compared = self.__baselines.compare(self.model(), rounds, self.goal, self._scored_models())
+            with measuring():
+                compared = self.__baselines.compare(self.model(), rounds, self.goal, self._scored_models())
             result = {**(result or {}), "baselines": compared}
         self.fl_completed.emit(
             args={"rounds": progress.rounds_done, "reason": reason or "all rounds are done"}

@@ -9,11 +9,7 @@ from roleml.library.recorder.entries import TOTAL_BYTES, TOTAL_SECONDS
 
 
 class Cost:
-    """A running total of bytes and seconds. The `Progress` of a run is one.
-
-    Count the bytes that clients and aggregators send and receive for the learning, a model once for each
-    receiver. Do not count validation and tests: measuring is not a cost of the algorithm.
-    """
+    """A running total of the bytes and seconds that a `Meter` has read. The `Progress` of a run is one."""
 
     seconds: float = 0.0
     nbytes: int = 0

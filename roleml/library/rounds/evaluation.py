@@ -23,6 +23,7 @@ from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
 
 
@@ -176,6 +177,7 @@ class Evaluation(Measuring):
             )
         return metrics
 
+    @measuring()
     def at_clients(
         self,
         model: Any,

@@ -10,6 +10,7 @@ from roleml.library.models.arrays import named
 from roleml.library.models.entries import integers_in
 from roleml.library.rounds.aggregator import Aggregator
 from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.compat import count_without_meter
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums, Total, checked_receipt
@@ -89,7 +90,6 @@ class MaskedSum(PartialSum):
             self._role.logger.warning("round %d begins again, with new secrets: %s", this.shown, error)
             return False
         self._record_dropouts(total, this)
-        this.update_nbytes += total.received_nbytes
         if total.values["weight"] > 0:
             means = self._merge_unmasked(total, this)
             this.answers.update({client: answers[client] | means for client in total.clients})
@@ -113,8 +113,10 @@ class MaskedSum(PartialSum):
         return bool(offline)
 
     def _record_dropouts(self, outcome: Total | TooFewClientsError, this: Round) -> None:
-        """Add the bytes and the lost and failed clients of a secure sum, or of its attempt, to the round."""
-        this.nbytes += outcome.nbytes
+        """Add the lost and failed clients of a secure sum, or of its attempt, to the round."""
+        received = outcome.received_nbytes if isinstance(outcome, Total) else 0
+        count_without_meter(this, None, more_bytes=received)
+        count_without_meter(this, None, more_bytes=outcome.nbytes - received, receivers=1)
         this.lost.update(outcome.lost)
         for client, reason in outcome.failed.items():
             self._fail(client, reason)

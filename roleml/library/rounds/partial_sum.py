@@ -15,15 +15,15 @@ from roleml.library.compat import declared
 from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
-from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, size_of, validate_update
+from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.backend import Summed, backend_of
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
+from roleml.library.rounds.compat import count_without_meter
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep, applied_options
-from roleml.library.updates.pipeline import size_of_update
 from roleml.shared.errors import option_error
 from roleml.shared.units import some_of
 
@@ -86,7 +86,7 @@ class PartialSum:
             applied_options(self._role).add("updates")
             common["updates"] = self._updates.request(self._entries.untrained(this.sent))
         this.asked.update(own)
-        this.nbytes += len(own) * size_of(payloads)
+        count_without_meter(this, payloads, receivers=len(own))
         return messages_for({client: {**options, **own[client], **common} for client in own}, payloads)
 
     def summable(self, requests: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Message]:
@@ -398,9 +398,7 @@ class PartialSum:
                 this.votes.add({name: value}, count)
             this.forms = integers_in(total["forms"], this.forms)
         rest["data_size"] = sample_count(rest)
-        nbytes = summed.nbytes + size_of(rest)
-        this.nbytes += nbytes
-        this.update_nbytes += nbytes
+        count_without_meter(this, rest, more_bytes=summed.nbytes)
         self._check_training(rest)
         return {**rest, "weight": summed.weights[client]}
 
@@ -442,7 +440,7 @@ class PartialSum:
         return merged, others | whole
 
     def _unpack_answer(self, given: Answer) -> tuple[Any, dict[str, Any]]:
-        """Return the parameters in a client's answer, and the rest. Count their bytes, even if invalid.
+        """Return the parameters in a client's answer, and the rest.
 
         The parameters are None if the client has no samples.
 
@@ -458,9 +456,7 @@ class PartialSum:
         update = answer["update"]
         if update is None and not rest["data_size"]:
             return None, rest
-        nbytes = size_of_update(update) + size_of(rest)
-        this.nbytes += nbytes
-        this.update_nbytes += nbytes
+        count_without_meter(this, answer)
         self._algorithm.check(rest, this.params)
         update = self._updates.unpack(update, given.message.payloads["update"], self._role, given.client)
         if self._has_custom_form(rest):

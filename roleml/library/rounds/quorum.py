@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
-from roleml.library.models.parameters import size_of
 from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.grouped_sums import GroupedSums
@@ -58,8 +57,6 @@ class Quorum:
         them.
         """
         this = self.total.round
-        for client in self.answers.absent & requests.keys():  # it still has its first request
-            this.nbytes -= size_of(requests[client].payloads)
         expected = len(this.answers) + len(self.answers.missing) + len(requests)
         takes_all = expected <= this.enough and not self._deadline.limited
         if requests:

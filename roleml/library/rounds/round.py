@@ -90,7 +90,7 @@ class Round:
     #: the first of these errors, with the client's traceback
     first_error: Exception | None = None
 
-    #: the size of the parameters that were transferred, to the clients and back
+    #: the payloads that actors have exchanged. A coordinator replaces it by the count of the runtime.
     nbytes: int = 0
     #: the part of it that the clients sent
     update_nbytes: int = 0
@@ -102,7 +102,7 @@ class Round:
     result: dict[str, Any] | None = None
     #: the results of the tests at the clients, if they tested the model
     evaluation: dict[str, float] | None = None
-    #: the size of answers that only the aggregator has seen, which `nbytes` lacks
+    #: unused; released programs may set it
     unseen_nbytes: int = 0
     #: the cost of the run up to the end of this round: see `Cost.totals`
     totals: dict[str, Any] = field(default_factory=dict)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Literal, Protocol
 
+from roleml.core.actor.meter import restore_caused_bytes
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -290,7 +291,7 @@ class RoundRunner:
             warn_once(self._role.logger, text)
         sums.discard_insufficient(fewest)
         tally = sums.round
-        this.include({"late": tally.late, "nbytes": tally.nbytes, "waited_s": tally.waited_s})
+        this.include({"late": tally.late, "waited_s": tally.waited_s})
         for total in sums.sums:
             this.include(total.round.record())
             this.first_error = this.first_error or total.round.first_error
@@ -375,7 +376,11 @@ class RoundRunner:
             total.round, TRAIN, messages, pool=pool, quorum=everyone, deadlines=deadlines, replay="nested"
         ):
             if answer.error is None:
-                this.include(answer.value["below"])
+                below = answer.value["below"]
+                this.include(below)
+                restore_caused_bytes(
+                    self._role, answer.client, below.get("nbytes", 0), below.get("update_nbytes", 0)
+                )
             if answer.error is not None or answer.value["update"] is not None:
                 total.add(answer)
         this.include({**total.round.record(), "asked": (), "answers": {}, "contributions": {}, "waited_s": 0})

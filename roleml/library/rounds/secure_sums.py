@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from roleml.core.actor.meter import counting
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -20,13 +21,13 @@ from roleml.library.secure.messages import (
     Alarm,
     Field,
     ForgeryError,
-    Plan,
     PublicKeys,
     Receipt,
     TooFewClientsError,
     require_cryptography,
 )
 from roleml.library.secure.vector import BITS, Arrays, fields_of
+from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.deadline import Deadline
 
 #: the task of `Summand`
@@ -97,7 +98,10 @@ class SecureSums:
         """Call a task that makes each client hold some arrays, and return their secure sum: see `add_up`."""
         total = Total()
         answers: dict[str, Any] = {}
-        self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
+        with counting(self._role) as cost:
+            self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
+        total.nbytes = cost.nbytes
+        total.received_nbytes = cost.update_bytes
         return self._sum_valid_receipts(answers, like, total)
 
     def add_up(
@@ -115,7 +119,7 @@ class SecureSums:
             TooFewClientsError: too many clients have left. For another sum, they must hold new values.
             ForgeryError: a key, share or signature of the client that it names is not genuine.
         """
-        nbytes = _message_bytes(list(receipts.values()))
+        nbytes = payload_bytes(list(receipts.values()))
         answers = {str(client): receipt for client, receipt in receipts.items()}
         return self._sum_valid_receipts(answers, like, Total(nbytes=nbytes, received_nbytes=nbytes), at_least)
 
@@ -131,12 +135,15 @@ class SecureSums:
             except ValueError as error:
                 total.failed[RoleInstanceID.of(name)] = str(error)
         try:
-            self._run_protocol(receipts, max(self.threshold, at_least), total)
+            with counting(self._role) as cost:
+                self._run_protocol(receipts, max(self.threshold, at_least), total)
         except TooFewClientsError as error:
             error.lost = total.lost
             error.failed = total.failed
-            error.nbytes = total.nbytes
+            error.nbytes = total.nbytes + cost.nbytes
             raise
+        total.nbytes += cost.nbytes
+        total.received_nbytes += cost.update_bytes
         for client in total.clients:
             total.lost.discard(client)
             total.failed.pop(client, None)
@@ -173,22 +180,12 @@ class SecureSums:
         take: Callable[[str, Any], None],
         total: Total,
     ) -> None:
-        """Call a task of the clients, and give each answer to `take`. `total` gets bytes and dropouts."""
-        last = None
-        nbytes = 0
-        for message in messages.values():
-            if message is not last:
-                nbytes = _message_bytes(message.payloads)
-            last = message
-            total.nbytes += nbytes
+        """Call a task of the clients, and give each answer to `take`. `total` gets the dropouts."""
         with self._pool.calls(channel) as answers:
             answers.ask(messages)
             for answer in self._answers_in_time(answers):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
-                nbytes = _message_bytes(answer.value)
-                total.nbytes += nbytes
-                total.received_nbytes += nbytes
                 try:
                     if answer.lost or answer.result() is None:
                         total.lost.add(answer.client)
@@ -236,14 +233,3 @@ def _is_well_formed(receipt: Receipt) -> bool:
         and all(type(each) is Field and [*map(type, each)] == [str, tuple, bool] for each in receipt.fields)
         and all(type(side) is int and side >= 0 for each in receipt.fields for side in each.shape)
     )
-
-
-def _message_bytes(value: Any) -> int:
-    """Return the size of the strings, keys and arrays in a message of the protocol."""
-    if isinstance(value, str | bytes):
-        return len(value)
-    if isinstance(value, Plan | Receipt):
-        return _message_bytes(vars(value))
-    if isinstance(value, dict | list | tuple):
-        return sum(map(_message_bytes, value.items() if isinstance(value, dict) else value))
-    return int(getattr(value, "nbytes", 0))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
@@ -11,6 +10,7 @@ from typing import Any, Literal
 
 import numpy as np
 
+from roleml.core.actor.meter import Meter
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
@@ -24,6 +24,7 @@ from roleml.library.trees.growth import Cuts, Growth
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import length_of, possible_scores, scores_of
 from roleml.library.trees.tree import Tree
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.errors import option_error
 
 Scores = list[dict[str, Any]]
@@ -120,7 +121,8 @@ class TreeServer(TableServer):
             self._rounds()
             done = self._progress.rounds_done
             best = self._choose_trees()
-            tested = of_part("test", self.completely(partial(self._score, "test", [best.params]))[0])
+            with measuring():
+                tested = of_part("test", self.completely(partial(self._score, "test", [best.params]))[0])
             self.metrics.log(done, **tested, chosen_step=best.round + 1)
             return {**of_part("validation", best.metrics), **tested, "round": best.round}
 
@@ -147,9 +149,14 @@ class TreeServer(TableServer):
         self._progress, self._forest, self._checked = Progress(), Forest(problem), set(self.members)
 
     def _rounds(self) -> None:
+        """Run the rounds, and let the runtime count their cost."""
+        with Meter(self).running() as meter:
+            self._add_trees(meter)
+
+    def _add_trees(self, meter: Meter) -> None:
         """Validate the trees so far, and add more. With bagging, one answer of a client serves both."""
         progress, trees = self._progress, self._forest.trees
-        began_s, nbytes = time.perf_counter(), self.nbytes
+        meter.begin_round()
         while True:
             participants, complete = self._participants, progress.rounds_done >= self.rounds
             sizes = [len(trees), *([progress.best.params] if progress.best else [])]
@@ -160,10 +167,12 @@ class TreeServer(TableServer):
             if trees:
                 self._judge(*scores)
             if participants:  # else an earlier process has made the last round
-                cost = {"seconds": time.perf_counter() - began_s, "bytes": self.nbytes - nbytes}
+                reading = meter.end_round(progress.rounds_done)
+                progress.spend(reading.seconds, reading.nbytes)
+                cost = {"seconds": reading.seconds, "bytes": reading.nbytes, **progress.totals()}
                 measured = {**of_part("validation", scores[0]), "participants": list(map(str, participants))}
                 self.metrics.log(progress.rounds_done, **measured, **cost)
-                began_s, nbytes = time.perf_counter(), self.nbytes
+                meter.begin_round()
                 self.save_checkpoint()
             if complete or self.goal.reached(progress):
                 return

@@ -11,6 +11,7 @@ from typing import Any
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Stamps
 from roleml.messaging.rabbitmq.properties import Properties
+from roleml.shared.accounting.notes import note_from_text, note_to_text
 from roleml.shared.printable import printable
 
 __all__ = [
@@ -27,7 +28,9 @@ __all__ = [
 #: which have at most 255 bytes.
 MAX_TEXT_BYTES, MAX_ADDRESS_BYTES = 255, 240
 #: The headers of a message that consists of its envelope and a body.
-PLAIN = frozenset(("kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key"))
+PLAIN = frozenset(
+    ("kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost")
+)
 
 
 class MalformedError(ValueError):
@@ -52,6 +55,8 @@ def headers_of(envelope: Envelope) -> dict[str, Any]:
         headers["trace"] = envelope.trace
     if envelope.key:
         headers["key"] = envelope.key
+    if envelope.note is not None:
+        headers["cost"] = note_to_text(envelope.note)
     return headers
 
 
@@ -94,6 +99,7 @@ def envelope_of(
             _text(headers, "seal") if "seal" in headers else "",
             _text(headers, "trace") if "trace" in headers else "",
             _text(headers, "key") if "key" in headers else "",
+            note_from_text(headers["cost"]) if "cost" in headers else None,
         )
     except (KeyError, ValueError) as e:
         raise MalformedError(f"header {e}") from e

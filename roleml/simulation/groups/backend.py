@@ -14,6 +14,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from roleml.core.actor.error_translation import at_caller
+from roleml.core.actor.meter import account_of
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import CallerError
@@ -21,6 +22,9 @@ from roleml.core.role.types import Message, TaskInvocation
 from roleml.library.rounds.backend import BatchCall, Invocation, Messages, Notify, PoolBackend, Summed
 from roleml.messaging.envelope import Failure
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.shared.accounting.notes import Note
+from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.accounting.scopes import Call, working_for
 from roleml.shared.executors import Instant
 from roleml.simulation.groups.lifeline import Lifeline
 
@@ -128,6 +132,9 @@ class GroupCall(BatchCall):
         #: None between a reply and the request for the next one
         self._task: TaskInvocation | None = None
         self._lifeline = lifeline
+        self._account = account_of(role)
+        #: the entries that the account would have if each client were an actor
+        self._entries: dict[tuple[str, str], Call] = {}
 
     def begin(
         self, channel: str, messages: Mapping[RoleInstanceID, Message], key: str
@@ -139,10 +146,29 @@ class GroupCall(BatchCall):
         calls = [(*client, dict(each.args), numbers[id(each.payloads)]) for client, each in messages.items()]
         terms = {i: each.terms for i, each in enumerate(different.values()) if isinstance(each, Summable)}
         payloads = {"calls": calls, "payloads": list(map(dict, different.values())), "terms": terms}
+        if self._account.is_active:
+            self._enter_in_account(channel, messages)
         self._send("ask", {"channel": channel, "key": key}, payloads)
         if self._lifeline is not None:
             self._lifeline.follow(self)
         return dict(self._open)
+
+    def _enter_in_account(self, channel: str, messages: Mapping[RoleInstanceID, Message]) -> None:
+        """Count a request for each client, in place of the one message to their group."""
+        sharing: dict[tuple[int, int], list[RoleInstanceID]] = {}
+        for client, message in messages.items():
+            sharing.setdefault((id(message.args), id(message.payloads)), []).append(client)
+        for clients in sharing.values():
+            nbytes = payload_bytes(messages[clients[0]])
+            for entry in self._account.begin_calls(self._role.id, clients, channel, nbytes):
+                entry.is_grouped = True
+                self._entries[entry.target] = entry
+
+    def _abandon(self, clients: Collection[RoleInstanceID], *, delivered: bool = True) -> None:
+        """Tell the account that these clients will not answer this call."""
+        for client in clients:
+            if client in self._entries:
+                self._account.abandon_call(self._entries.pop(client), delivered=delivered)
 
     def wake(self) -> None:
         self._on_reply(self)
@@ -152,6 +178,7 @@ class GroupCall(BatchCall):
         if not (self._open and self._lifeline and self._lifeline.has_moved):
             return []
         moved, self._open = list(self._open), {}
+        self._abandon(moved, delivered=False)
         if self._task is not None:
             self._task.cancel()
         return moved
@@ -181,7 +208,11 @@ class GroupCall(BatchCall):
             if not self._lifeline.keep({name: states[name] for name, _ in self._open if name in states}):
                 return
         summed = _summed(reply["sums"])
-        for actor, name, value, failure in reply["outcomes"]:
+        for actor, name, value, failure, nbytes, queued_s, handled_s, has_trained in reply["outcomes"]:
+            entry = self._entries.pop((actor, name), None)
+            if entry is not None:
+                note = Note(queued_s=queued_s, handled_s=handled_s, has_trained=has_trained)
+                self._account.end_call(entry, note, nbytes)
             if (own := self._open.pop(RoleInstanceID(actor, name), None)) is not None:
                 own.value, own.error = value, failure and at_caller(Failure.of_parts(failure).to_error())
                 if own.client in summed:
@@ -192,17 +223,22 @@ class GroupCall(BatchCall):
 
     def _failed(self, error: Exception) -> Iterator[tuple[RoleInstanceID, Outcome]]:
         failed, self._open = self._open, {}
+        self._abandon(failed)
         for outcome in failed.values():
             outcome.error = error
             yield outcome.client, outcome
 
     def give_up(self, client: RoleInstanceID) -> None:
         """Stop waiting for a client. After the last one, cancel the group's task."""
+        self._abandon([client])
         if self._open.pop(client, None) is not None and not self._open:
             (self._task or self._send("continue", {}, {})).cancel()
 
     def _send(self, task: str, args: Mapping[str, Any], payloads: Mapping[str, Any]) -> TaskInvocation:
-        self._task = self._role.call_task(self.group, task, {"call": self._id, **args}, payloads, wait=False)
+        with working_for(None, None):  # the account has the calls of the single clients
+            self._task = self._role.call_task(
+                self.group, task, {"call": self._id, **args}, payloads, wait=False
+            )
         self._task.add_done_callback(Instant(lambda _: self.wake()))
         return self._task
 

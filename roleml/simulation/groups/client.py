@@ -30,6 +30,7 @@ from roleml.library.compat import declared
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
+from roleml.shared.accounting.payloads import payload_bytes
 from roleml.simulation.groups.lending import Borrower, Lender
 
 T = TypeVar("T")
@@ -116,8 +117,6 @@ class Client:
 
     def serve(self, call: Call) -> tuple[Any, int]:
         """Run a task, and return its result with its size. Raises what the caller would get from an actor."""
-        from roleml.library.models.parameters import size_of  # needs NumPy
-
         name = call.target.instance_name
         if (role := self.roles.get(name)) is None:
             raise CallerError(f"actor {self.profile.name} hosts no role named {name!r}")
@@ -139,7 +138,7 @@ class Client:
             handler, message = partial(_with_model, borrower, handler), call.message
         work = partial(run_handler, self._stats, self._checkpoints, request, handler, call.caller, message)
         value = self._surroundings.pace(self, request, work)
-        traffic[2] += (nbytes := size_of(value))
+        traffic[2] += (nbytes := payload_bytes(value))
         return value, nbytes
 
     def role_that_runs(self, call: Call) -> Role | None:

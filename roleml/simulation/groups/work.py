@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -14,6 +15,8 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.messaging.cancellation import Cancellation, current_cancellation
+from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.accounting.scopes import Scope, current_scope
 from roleml.shared.executors import shared_pool, waiting
 from roleml.simulation.groups.client import Call, Client
 
@@ -21,8 +24,9 @@ if TYPE_CHECKING:
     from roleml.simulation.groups.stacked import Stacks
 
 
-#: For each client: its actor and role, the result of its task, and the parts of its `Failure` or None.
-Reply = list[tuple[str, str, Any, Any]]
+#: For each client: its actor and role, the result of its task, and the parts of its `Failure` or None. Then,
+#: for the account: the result's bytes, the seconds before the task and in it, and whether it trained.
+Reply = list[tuple[str, str, Any, Any, int, float, float, bool]]
 
 #: Outcomes of this size are sent before the others are done. No job begins until they have left.
 REPLY_BYTES = 4_000_000
@@ -44,10 +48,8 @@ class Work:
         messages: Mapping[RoleInstanceID, Message],
         stacks: Stacks | None = None,
     ) -> None:
-        from roleml.library.models.parameters import size_of  # needs NumPy
-
         different = {id(each.payloads): each.payloads for each in messages.values()}
-        sizes = {identity: size_of(payloads) for identity, payloads in different.items()}
+        sizes = {identity: payload_bytes(payloads) for identity, payloads in different.items()}
         self._waiting = deque(
             Call(caller, target, channel, key, each, sizes[id(each.payloads)])
             for target, each in messages.items()
@@ -64,6 +66,7 @@ class Work:
         self._changed = threading.Condition()
         self._cancellation.when_cancelled(partial(_wake, self._changed))  # there may be no job to tell it
         self._running = 0
+        self._began_s = time.monotonic()
         self._ready: Reply = []
         self._ready_bytes = 0
         self._is_asked = False
@@ -120,12 +123,23 @@ class Work:
 
     def _run(self, call: Call) -> None:
         value, failure, nbytes = None, None, 0
+        result_bytes = 0
+        scope = Scope(call.target[0], call.channel, "", False, time.monotonic())
+        current_scope.set(scope)  # in this job's copy of the context
         try:
-            value, nbytes = self.served(call, *self._serve(call))
+            result, result_bytes = self._serve(call)
+            value, nbytes = self.served(call, result, result_bytes)
+            del result
         except BaseException as error:  # noqa: BLE001  # the caller gets it, as from a client that is an actor
             failure = describe(error).parts()
+        cost = (
+            result_bytes,
+            scope.began_s - self._began_s,
+            time.monotonic() - scope.began_s,
+            scope.has_trained,
+        )
         with self._changed:
-            self._ready.append((*call.target, value, failure))
+            self._ready.append((*call.target, value, failure, *cost))
             self._running -= 1
             self._ready_bytes += nbytes
             self._nbytes = max(self._nbytes, nbytes)

@@ -1,0 +1,148 @@
+"""The bounded record of one actor's calls: complete totals, each round, and a sample of single calls."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from itertools import islice
+from typing import Any
+
+from roleml.shared.accounting.notes import MEASUREMENT, WAITING, Steps
+from roleml.shared.accounting.scopes import Call
+
+#: The number of partners with totals of their own. Further ones are added up, under an empty name.
+MOST_PARTNERS = 20_000
+#: The sample has the first callees, and as many again that have decided a round.
+SAMPLED_CALLEES = 32
+#: the number of single calls and periods that an actor records
+MOST_SAMPLES = 5000
+#: the number of entries that an actor keeps for a recorder to fetch
+_MOST_ENTRIES = 20_000
+
+
+class _Totals:
+    """The sums over the calls of one role of another actor, and over the events exchanged with it."""
+
+    __slots__ = ("calls", "longest_s", "measured", "received", "seconds", "sent")
+
+    def __init__(self) -> None:
+        self.calls = self.sent = self.received = self.measured = 0
+        self.longest_s = 0.0
+        self.seconds: dict[str, float] = {}
+
+
+class CallLog:
+    """The record of one process of an actor. Its account's lock guards it.
+
+    Args:
+        process: a name that no other process has.
+        most_outside_rounds: the size of the sample for calls that no coordinator's round has caused.
+    """
+
+    def __init__(self, process: str, most_outside_rounds: int) -> None:
+        self.process = f"{process}-{time.time():.0f}"
+        self.measuring_s = 0.0
+        self._most_outside_rounds = most_outside_rounds
+        self._epoch_s = time.time() - time.monotonic()
+        self._totals: dict[tuple[str, str], _Totals] = {}
+        self._entries: deque[dict[str, Any]] = deque(maxlen=_MOST_ENTRIES)
+        self._count = self._samples = self._outages = 0
+        self._callees: set[str] = set()
+        self._is_cut = False
+
+    def admit(self, callee: str, *, in_round: bool, has_decided: bool = False) -> bool:
+        """Give a call of this actor a place in the sample, or return False if there is none."""
+        if self._samples >= (MOST_SAMPLES if in_round else self._most_outside_rounds):
+            if not self._is_cut:
+                self._is_cut = True
+                self.add_entry("cut", time.monotonic(), 0.0)
+            return False
+        if callee not in self._callees:
+            if len(self._callees) < SAMPLED_CALLEES * (1 + has_decided):
+                self._callees.add(callee)
+            elif not has_decided:
+                return False
+        self._samples += 1
+        return True
+
+    def totals_of(self, partner: tuple[str, str]) -> _Totals:
+        """Return the totals for a role of another actor."""
+        totals = self._totals.get(partner)
+        if totals is None:
+            if len(self._totals) >= MOST_PARTNERS:
+                partner = ("", "")
+            totals = self._totals.setdefault(partner, _Totals())
+        return totals
+
+    def add_bytes(self, partner: tuple[str, str], purpose: int, sent: int, received: int) -> None:
+        """Count the payloads that this actor has sent to a role, and received from it."""
+        totals = self.totals_of(partner)
+        if purpose:
+            totals.measured += sent + received
+        else:
+            totals.sent += sent
+            totals.received += received
+
+    def add_ended(self, call: Call) -> None:
+        """Add the times of a call to its callee's totals, and the call to the sample if it belongs there."""
+        if call.request.sampled:
+            self.add_sample(call)
+        if call.request.purpose == MEASUREMENT:
+            return
+        totals = self.totals_of(call.target)
+        totals.calls += not call.is_control
+        totals.longest_s = max(totals.longest_s, call.ended_s - call.began_s)
+        by_phase = totals.seconds
+        for actor, phase, seconds, _ in call.steps(nested=True):
+            own_phase = phase if actor == call.target[0] else WAITING
+            by_phase[own_phase] = by_phase.get(own_phase, 0.0) + seconds
+
+    def add_sample(self, call: Call) -> None:
+        """Record a single call that has ended."""
+        self.add_entry(
+            "call",
+            call.began_s,
+            call.ended_s - call.began_s,
+            call.steps(nested=False),
+            source="/".join(call.source),
+            target="/".join(call.target),
+            channel=call.channel,
+            purpose=call.request.purpose,
+            sent=call.request.nbytes,
+            received=call.reply_bytes,
+        )
+
+    def add_outage(self, actor: str, began_s: float, ended_s: float) -> None:
+        """Record that an actor was offline, unless there are too many such entries."""
+        if self._outages < self._most_outside_rounds and ended_s > began_s:
+            self._outages += 1
+            self.add_entry("outage", began_s, ended_s - began_s, target=actor)
+
+    def add_entry(self, kind: str, began_s: float, seconds: float, steps: Steps = (), **details: Any) -> None:
+        """Record a period that began at a value of `time.monotonic`. `Period` describes the fields."""
+        rows = [
+            [actor, phase, round(spent, 6), channel] for actor, phase, spent, channel in steps if spent > 0
+        ]
+        began = round(self._epoch_s + began_s, 6)
+        self._count += 1
+        self._entries.append(
+            {"kind": kind, "began": began, "seconds": round(seconds, 6), "steps": rows, **details}
+        )
+
+    def export(self, known: int, *, with_times: bool) -> dict[str, Any]:
+        """Return all totals, and the entries after the first `known` ones, in the types of JSON."""
+        partners = {}
+        for partner, totals in self._totals.items():
+            row: dict[str, Any] = {
+                "sent": totals.sent,
+                "received": totals.received,
+                "measured": totals.measured,
+            }
+            if with_times:
+                row |= {"calls": totals.calls, "longest_s": totals.longest_s, "seconds": dict(totals.seconds)}
+            partners["/".join(partner)] = row
+        found = {"process": self.process, "partners": partners, "count": 0, "entries": [], "measuring_s": 0.0}
+        if with_times:
+            newest_first = list(islice(reversed(self._entries), max(self._count - known, 0)))
+            found |= {"count": self._count, "entries": newest_first[::-1], "measuring_s": self.measuring_s}
+        return found
