@@ -10,6 +10,7 @@ from typing import Any
 from roleml.experiments.notebook import run_as_html
 from roleml.library.recorder.entries import RECORD, TOTAL_BYTES, RecordReader
 from roleml.messaging.stats import Sent
+from roleml.runs.account.stragglers import slowest_in
 from roleml.runs.contributions import count_contributions
 from roleml.runs.json_values import plain
 from roleml.runs.report.data import Reader
@@ -93,7 +94,7 @@ class Outcome:
         if (nbytes) is None:
             learning = ""
         else:
-            learning = f"{size(nbytes)} for the learning, "
+            learning = f"{size(nbytes)} sent for the learning, "
         lines = [
             f"{self.roles} roles on {self.actors} actors, {self.took}, {learning}"
             f"{self.bytes_sent / 1e6:.1f} MB in {self.messages_sent} messages through the broker"
@@ -110,6 +111,9 @@ class Outcome:
             )
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
+        slowest = self.run and slowest_in(self.run.folder)
+        if slowest:
+            lines.append(printable(f"slowest: {slowest}"))
         if self.why_separate:
             lines.append(printable(f"each client was a separate actor, since {self.why_separate}"))
         lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]

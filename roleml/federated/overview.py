@@ -25,6 +25,7 @@ from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
+from roleml.federated.cost_lines import cost_lines
 from roleml.federated.loading import description_in
 from roleml.library.architectures import Async, Gossip, make_architecture
 from roleml.library.conductor.clients import ClientNames
@@ -479,10 +480,7 @@ class Overview:
 
     def _cost_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the summary lines with the bytes sent, the duration, and up to five warnings of the run."""
-        total_bytes = outcome.total_bytes
-        if total_bytes is None:
-            total_bytes = outcome.bytes_sent
-        yield "cost", f"{size(total_bytes)} sent, {outcome.took}"
+        yield from cost_lines(outcome)
         if outcome.why_separate:
             yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
         new_warnings = [text for text in outcome.warnings if text not in self._printed_warnings]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from roleml.federated.cost_lines import cost_lines
 from roleml.federated.overview import (
     as_table,
     format_spread,
@@ -22,7 +23,6 @@ from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SE
 from roleml.runs.run import Run
 from roleml.runs.score_lines import baseline_of_sites, format_with_intervals, lines_of_test
 from roleml.shared.collections.nested import value_at
-from roleml.shared.units import size
 
 #: the prefixes of the scores that a summary may begin with, the most telling first
 _MEASURED_ON = {
@@ -45,7 +45,7 @@ def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
         lines = list(_training_lines(run, result, worst_clients_of(outcome, RunNotes())))
     lines += data_set_lines(run)
     if outcome.seconds:
-        lines.append(("cost", f"{size(outcome.total_bytes or outcome.bytes_sent)} sent, {outcome.took}"))
+        lines += cost_lines(outcome)
     lines += [("warning", text) for text in result_warnings(run.folder)]
     return as_table([*lines, *next_steps])
 

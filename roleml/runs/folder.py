@@ -72,6 +72,7 @@ _ROLEML_FILES = (
     "gaps.txt",
     "account.json",
     "calls.jsonl",
+    "trace.json",
     "tensorboard",
 )
 _LONGEST_NAME_BYTES = 120

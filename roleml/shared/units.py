@@ -34,6 +34,20 @@ def duration(seconds: float, decimals: int = 1) -> str:
     return f"{seconds / unit.seconds:.{decimals}f} {unit.symbol}"
 
 
+def precise_duration(seconds: float) -> str:
+    """Format a duration with at least two significant digits, such as ``77 s``, ``0.3 s`` or ``4.2 ms``."""
+    seconds = round(seconds, 6)
+    unit = unit_for(seconds)
+    value = seconds / unit.seconds
+    symbol = unit.symbol
+    if 0 < seconds < 0.1:
+        value *= 1000
+        symbol = "ms"
+    if value >= 10:
+        return f"{value:.0f} {symbol}"
+    return f"{value:.2g} {symbol}"
+
+
 def size(nbytes: float) -> str:
     """Format a number of bytes in its largest unit, such as ``1.5 MB``."""
     for unit, length in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):

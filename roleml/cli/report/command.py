@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,11 @@ def register(commands: Any) -> None:
         action="store_true",
         help="open the report in the browser, where it grows during the run, until Ctrl-C",
     )
+    parser.add_argument(
+        "--trace",
+        action="store_true",
+        help="instead of the page, write the rounds and calls for ui.perfetto.dev (default file: trace.json)",
+    )
     parser.set_defaults(run=run)
 
 
@@ -48,7 +54,12 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.runs.report.page import write
 
     folder = find_folder(arguments.folder)
+    if arguments.trace and arguments.live:
+        raise CommandError("a trace does not grow during the run; remove --live or --trace")
     try:
+        if arguments.trace:
+            print(write_trace(folder, arguments.output or folder / "trace.json"))
+            return 0
         print(write(folder, arguments.output))
         if arguments.live:
             serve(folder)
@@ -57,6 +68,22 @@ def run(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise CommandError(str(error)) from error
     return 0
+
+
+def write_trace(folder: Path, file: Path) -> Path:
+    """Write the trace of the run in `folder` to `file`, and return that. Raises OSError or ValueError."""
+    from roleml.runs.account.perfetto import trace_of
+    from roleml.runs.account.stored import StoredAccount
+    from roleml.runs.notes import RunNotes
+    from roleml.shared.replacing import replace_text
+
+    trace = trace_of(StoredAccount.read(folder), RunNotes.read(folder).name_of)
+    if not trace["traceEvents"]:
+        raise CommandError(
+            f"{folder} has no recorded calls: its roles made none, or an earlier version ran it"
+        )
+    replace_text(file, json.dumps(trace) + "\n")
+    return file
 
 
 def serve(folder: Path) -> None:

@@ -40,6 +40,7 @@ class Period(NamedTuple):
     #: the bytes of the request, or of the whole round
     sent: int = 0
     received: int = 0
+    answered: bool = True
     #: a round's number from 1, and whether its calls are in the sample
     number: int = 0
     sampled: bool = False

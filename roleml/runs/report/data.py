@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.recorder.accounts import PERIODS, TOTALS
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.runs.account.stored import StoredAccount
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.notes import RunNotes
-from roleml.runs.report.curves import Curve, in_order
+from roleml.runs.report.curves import Curve, in_order, natural
 from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as RunMetadata
 from roleml.runs.statistics.result import Statistics
@@ -32,7 +34,7 @@ _KEPT_LINES = 20_000
 
 
 class Link(NamedTuple):
-    """The number of bytes that one actor sent to another, without events."""
+    """The number of bytes that one actor sent to another."""
 
     source: str
     target: str
@@ -63,7 +65,7 @@ class Run:
     gaps: Sequence[str] = ()
     description: RunMetadata | None = None
     digested: Digest | None = field(default=None, repr=False)
-    #: parts of the page that only depend on `actors`; a `Reader` keeps them until those change
+    #: parts of the page that only depend on `actors` and `account`; a `Reader` caches them
     drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
     #: the number of actors in the outcome of a simulation; some of them may have no report
     actor_count: int = 0
@@ -72,6 +74,7 @@ class Run:
     #: the real duration of a complete run with the virtual clock, or of its last continuation
     real_seconds: float | None = None
     notes: RunNotes = field(default_factory=RunNotes)
+    account: StoredAccount = field(default_factory=StoredAccount, repr=False)
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -126,8 +129,20 @@ class Run:
         """Return the working time and the rounds of each participating role instance, the slowest first."""
         return list(self.digest.shares)
 
+    @property
+    def has_learning_bytes(self) -> bool:
+        """True if `links` are the bytes for the learning. Otherwise, they are whole requests and replies."""
+        return bool(self.account.links or self.account.rounds)
+
     def links(self) -> list[Link]:
         """Return the bytes that each actor has sent to each other one, the largest number first."""
+        if self.has_learning_bytes:
+            pairs = sorted(
+                self.account.links.items(), key=lambda item: (-item[1], natural(" ".join(item[0])))
+            )
+            return [
+                Link(source or "others", target or "others", nbytes) for (source, target), nbytes in pairs
+            ]
         links = [
             Link(source, target, nbytes)
             for source, report in self.actors.items()
@@ -165,6 +180,7 @@ class Reader:
             if run_id != self._run_id or record_bytes < self._record.position:
                 self._reset(run_id)  # another run has the folder
             actors_file = self._read_actors()
+            account = self._read_account()
             logged = record.exists() or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None:
@@ -197,6 +213,7 @@ class Reader:
                 Statistics.of(outcome.get("result") or (description and description.result), folder),
                 outcome.get("real_seconds"),
                 RunNotes.read(folder),
+                account,
             )
 
     def _reset(self, run_id: object) -> None:
@@ -208,6 +225,8 @@ class Reader:
         self._lines = deque[LogLine](maxlen=_KEPT_LINES)
         self._actors_file: dict[str, Any] = {}
         self._actors_stamp: object = None
+        self._account = StoredAccount()
+        self._account_stamp: object = None
         self._drawn: dict[str, str] = {}
 
     def _read_metadata(self) -> RunMetadata | None:
@@ -225,15 +244,29 @@ class Reader:
     def _read_actors(self) -> dict[str, Any]:
         """Return the content of the file with the actors' status reports, cached until it changes."""
         file = self._folder / ACTORS
-        status = None
-        if file.exists():
-            status = file.stat()
-        stamp = status and (status.st_ino, status.st_mtime_ns, status.st_size)
+        stamp = _stamp_of(file)
         if stamp != self._actors_stamp:
             self._actors_file = json.loads(_read_if_exists(file) or "{}")
             self._actors_stamp = stamp
             self._drawn = {}
         return self._actors_file
+
+    def _read_account(self) -> StoredAccount:
+        """Return the run's account, cached until its files change."""
+        stamp = (_stamp_of(self._folder / TOTALS), _stamp_of(self._folder / PERIODS))
+        if stamp != self._account_stamp:
+            self._account = StoredAccount.read(self._folder)
+            self._account_stamp = stamp
+            self._drawn = {}
+        return self._account
+
+
+def _stamp_of(file: Path) -> object:
+    """Return a value that changes with a file, or None if it does not exist."""
+    if not file.exists():
+        return None
+    status = file.stat()
+    return status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def _read_if_exists(file: Path) -> str | None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, Entry
+from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, TOTAL_BYTES, Entry
 from roleml.library.recorder.progress import Progress, Tracker
 from roleml.runs.report.curves import Curve, Values, natural, with_bands
 from roleml.runs.worst_clients import WorstClients
@@ -69,6 +69,8 @@ class Digest:
     tested: Mapping[str, Any]
     #: the first and the last moment of any work; empty without entries
     times: Sequence[float]
+    #: the last logged value of this metric
+    total_bytes: int | None = None
     worst_clients: WorstClients = field(default_factory=WorstClients, compare=False)
 
 
@@ -122,6 +124,7 @@ class Digester:
         self._work: defaultdict[RoleInstanceID, _Participation] = defaultdict(_Participation)
         self._tracker = Tracker()
         self._tested: Entry | None = None
+        self._total_bytes: int | None = None
         self._worst_clients = WorstClients()
         self._began = math.inf
         self._ended = -math.inf
@@ -149,6 +152,8 @@ class Digester:
         if self._tested is not None and self._tested.source == entry.source:  # the run was continued
             self._tested = None
         self._tracker.add(entry)
+        if isinstance(entry.values.get(TOTAL_BYTES), int):
+            self._total_bytes = entry.values[TOTAL_BYTES]
         if entry.begins_rounds and step is not None:
             for values in self._values.get(role, {}).values():
                 values.drop_after(actor, step)
@@ -188,5 +193,6 @@ class Digester:
             frozenset(self._values.get(role, ())),
             self._tested.values if self._tested else {},
             (self._began, self._ended) if self._began <= self._ended else (),
+            self._total_bytes,
             self._worst_clients,
         )

@@ -21,6 +21,7 @@ from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
 from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
+from roleml.runs.report.time_spent import slowest_first, time_spent_html, timeline_html
 from roleml.runs.statistics.page import body as statistics_html
 from roleml.runs.topology import Edge, Group, Topology
 from roleml.shared.printable import printable
@@ -76,7 +77,8 @@ def html(run: Run, *, live: str | None = None, top: str = "") -> str:
         "baselines": _section("Alone or together", _baselines_html(run)),
         "curves": _section("Curves", _curves_html(run, result.step)),
         "classes": _section("Classes", by_class(result, run.notes)),
-        "timeline": _section("Timeline", _timeline_html(run)),
+        "timeline": _section("Timeline", timeline_html(run) or _logged_work_html(run)),
+        "time": _section("Where the time went", time_spent_html(run)),
         "participation": _section("Participation", _participation_html(run)),
         **run.drawn,
         "configuration": _section("Configuration and versions", _configuration_html(run)),
@@ -143,8 +145,8 @@ def _with_client_names(run: Run, metric: Curve) -> Curve:
     return replace(metric, series={run.notes.name_of(actor): line for actor, line in metric.series.items()})
 
 
-def _timeline_html(run: Run) -> str:
-    """Render the timeline that shows when each role was working, or "" if no durations were logged."""
+def _logged_work_html(run: Run) -> str:
+    """Render the durations that roles have logged, as the timeline of a run without an account, or ""."""
     spans = run.spans()
     if not spans:
         return ""
@@ -170,7 +172,11 @@ def _timeline_html(run: Run) -> str:
 
 def _participation_html(run: Run) -> str:
     """Render the table of each role's working time, selected rounds and missed rounds, or "" if empty."""
-    shares = run.shares()[:MOST_SHARES]
+    ranks = {actor: rank for rank, actor in enumerate(slowest_first(run))}
+    coordinators = {period.source for period in run.account.rounds}  # they log rounds, and not their work
+    shares = [share for share in run.shares() if str(share.source) not in coordinators]
+    shares.sort(key=lambda share: ranks.get(share.source.actor_name, len(ranks)))
+    del shares[MOST_SHARES:]
 
     def unit_of(seconds: Iterable[float]) -> TimeUnit:
         """Choose the unit for a column of durations. It is seconds unless the times are simulated."""
@@ -207,7 +213,8 @@ def _participation_html(run: Run) -> str:
     if run.is_virtual:
         clock = " Times are simulated."
     note = (
-        '<p class="faint">The slowest roles come first. Asked: number of rounds in which the '
+        '<p class="faint">The slowest roles come first. The times are those that the roles have logged, '
+        "without transfers. Asked: number of rounds in which the "
         f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
     )
     if not rows:
@@ -287,8 +294,11 @@ def _traffic_html(run: Run) -> str:
     more = ""
     if omitted > 0:
         more = f" {omitted} smaller ones are not shown."
+    counted = "Payloads of calls and replies, without headers and events."
+    if run.has_learning_bytes:
+        counted = "Payloads for the learning, without headers and measurements."
     note = (
-        '<p class="faint">Payloads of calls and replies, without headers and events. A payload '
+        f'<p class="faint">{counted} A payload '
         f"for several receivers counts for each of them, though it is uploaded once.{more}</p>"
     )
     return table(["from", "to", "bytes", ""], rows, numbers={2}) + note
@@ -318,7 +328,7 @@ def _actors_html(run: Run) -> str:
             ]
         )
     up = "up (simulated)" if run.is_virtual else "up"
-    heads = f"actor,roles,host and process,{up},sent,failures,last failure".split(",")
+    heads = f"actor,roles,host and process,{up},through the broker,failures,last failure".split(",")
     note = ""
     if len(run.actors) > MOST_ACTORS:
         shown = f"{MOST_ACTORS} of {len(run.actors)} actors"

@@ -42,9 +42,11 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
     ]
     if run.description:
         facts.insert(0, f"run {run.description.id}")
-    if run.actors:
+    if run.digest.total_bytes is not None:
+        facts.append(f"{size(run.digest.total_bytes)} sent")
+    elif run.actors:
         sent_bytes = sum(report["sent"]["nbytes"] for report in run.actors.values())
-        facts.append(f"{size(sent_bytes)} sent")
+        facts.append(f"{size(sent_bytes)} through the broker")
     parts = [
         f'<div class="title"><h1>{text(run.folder.absolute().name)}</h1>',
         f'<span class="state {state}">{state}</span></div>',

@@ -103,13 +103,14 @@ class CallLog:
             "call",
             call.began_s,
             call.ended_s - call.began_s,
-            call.steps(nested=False),
+            call.steps(nested=not call.request.sampled),  # else the callee records its own calls
             source="/".join(call.source),
             target="/".join(call.target),
             channel=call.channel,
             purpose=call.request.purpose,
             sent=call.request.nbytes,
             received=call.reply_bytes,
+            answered=call.reply is not None,
         )
 
     def add_outage(self, actor: str, began_s: float, ended_s: float) -> None:

@@ -1,0 +1,1 @@
+"""The account of a stored run: where its bytes and its time went."""

@@ -1,0 +1,86 @@
+"""The actors that have decided the length of a run's rounds, and the causes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from roleml.library.recorder.accounts import Period
+from roleml.runs.account.stored import StoredAccount, actor_of
+from roleml.runs.notes import RunNotes
+from roleml.shared.accounting.notes import QUEUED
+from roleml.shared.units import counted, precise_duration
+
+_MOST_CAUSES = 2
+#: A cause is named if it has at least this share of the actor's time.
+_SMALLEST_SHARE = 0.001
+
+
+@dataclass
+class Straggler:
+    """An actor with the rounds that it has decided, and its seconds in their chains by phase."""
+
+    actor: str
+    rounds: int = 0
+    by_phase: dict[str, float] = field(default_factory=lambda: defaultdict(float))
+
+    @property
+    def seconds(self) -> float:
+        return sum(self.by_phase.values())
+
+
+def decider_of(period: Period) -> str:
+    """Return the actor with the most time in a round's deciding chain, or "" if the round took no time.
+
+    The wait for a processor that simulated clients share is nobody's time. The coordinator's own actor
+    decides only if it has taken most of the round.
+    """
+    seconds: dict[str, float] = defaultdict(float)
+    for step in period.steps:
+        if step.actor and step.phase != QUEUED:
+            seconds[step.actor] += step.seconds
+    coordinator = actor_of(period.source)
+    if seconds[coordinator] <= period.seconds / 2:
+        del seconds[coordinator]
+    return max(seconds, key=seconds.__getitem__, default="")
+
+
+def stragglers_of(rounds: Sequence[Period]) -> list[Straggler]:
+    """Return the actors that have decided rounds, beginning with the one that has cost the most time."""
+    found: dict[str, Straggler] = {}
+    for period in rounds:
+        actor = decider_of(period)
+        if actor:
+            straggler = found.setdefault(actor, Straggler(actor))
+            straggler.rounds += 1
+            for step in period.steps:
+                if step.actor == actor and step.phase != QUEUED:
+                    straggler.by_phase[step.phase] += step.seconds
+    return sorted(found.values(), key=lambda straggler: -straggler.seconds)
+
+
+def slowest_line(rounds: Sequence[Period], name_of: Callable[[str], str] = str) -> str:
+    """Return a text such as "client3 decided 4 of 4 rounds: 77 s uploading, 0.3 s training", or "".
+
+    The times are means over the rounds that this actor has decided. `name_of` gives an actor's label.
+    """
+    stragglers = stragglers_of(rounds)
+    if not stragglers:
+        return ""
+    slowest = stragglers[0]
+    causes = []
+    for phase, seconds in sorted(slowest.by_phase.items(), key=lambda item: -item[1])[:_MOST_CAUSES]:
+        if seconds >= _SMALLEST_SHARE * slowest.seconds:
+            causes.append(f"{precise_duration(seconds / slowest.rounds)} {phase}")
+    share = f"{slowest.rounds} of {counted(len(rounds), 'round')}"
+    return f"{name_of(slowest.actor)} decided {share}: {', '.join(causes)}"
+
+
+def slowest_in(folder: Path) -> str:
+    """Return the `slowest_line` of a stored run, with the user's names for the clients."""
+    try:
+        return slowest_line(StoredAccount.read(folder).rounds, RunNotes.read(folder).name_of)
+    except (OSError, ValueError) as error:  # the run's other results are still worth a summary
+        return f"unknown: {error}"

@@ -1,0 +1,127 @@
+"""The account of whole runs equals calculations by hand, and names the planted straggler."""
+
+from __future__ import annotations
+
+import json
+from itertools import groupby
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.runs.account.activity import activity_of
+from roleml.runs.account.stored import StoredAccount
+from roleml.runs.report.page import write
+from roleml.shared.units import size
+from tests.library.architectures.absent import kind
+from tests.runs.account.designs import MODEL_BYTES, mbps, simulate
+
+pytestmark = pytest.mark.slow
+
+OWN = "tests.runs.account.designs.WithPeers"
+TREE = kind("hierarchy", aggregators=2)
+
+
+@pytest.fixture(autouse=True)
+def _in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def rounds_of(outcome):
+    return [row for row in outcome.metrics if "total_bytes" in row]
+
+
+def phases_of(account, actor, cells):
+    return [(phase, len(list(run))) for phase, run in groupby(activity_of(account, [actor], cells)[actor])]
+
+
+# Client i trains for 10 i seconds. A model takes 2 s down, and 8 s up.
+BY_HAND = {
+    # the architecture; for each round: all models sent, those that clients have sent, and the seconds
+    "server": ("server", 8, 4, 2 + 40 + 8),
+    "hierarchy": (TREE, 8 + 4, 4 + 2, 2 + 40 + 8),
+    "async": (kind("async", buffer=4, next_model="after-step"), 8, 4, 2 + 40 + 8),
+    "gossip": ("gossip", 8, 8, 40 + 2 * 8),
+    "local": ("local", 0, 0, 40),
+    "pooled": ("pooled", 0, 0, 100),
+    "split": (kind(OWN, role="Split"), 16, 8, 100 + 4 * 2 * (2 + 8)),
+    "push-sum": (kind(OWN, role="PushSum"), 4, 4, 40 + 8),
+}
+
+
+@pytest.mark.parametrize("name", BY_HAND)
+def test_bytes_and_seconds_equal_a_calculation_by_hand_although_the_clients_test_each_round(name):
+    architecture, models, uploads, seconds = BY_HAND[name]
+    link = {"up_mbps": mbps(8), "down_mbps": mbps(2)}
+    if name in ("gossip", "push-sum"):  # else the time depends on which of two models arrives first
+        del link["down_mbps"]
+    devices = {f"client{i}": {"seconds": {"train2": 10 * i}, **link} for i in (1, 2, 3, 4)}
+    if name == "pooled":
+        devices = {"pool": {"seconds": {"train2": 100}, **link}}
+    outcome = simulate(architecture, clock="virtual", devices=devices, validation=0.2, metric="clients.loss")
+    rounds = rounds_of(outcome)
+    assert [row["bytes"] / MODEL_BYTES for row in rounds] == [models] * 2
+    assert [row["update_bytes"] / MODEL_BYTES for row in rounds] == [uploads] * 2
+    assert [row["seconds"] for row in rounds] == pytest.approx([seconds] * 2, abs=0.05)
+    assert rounds[-1]["total_seconds"] == pytest.approx(outcome.seconds, abs=0.05)
+    account = StoredAccount.read(outcome.run.folder)
+    assert sum(account.links.values()) == outcome.total_bytes
+    assert account.measured_bytes >= 2 * 4 * MODEL_BYTES
+    chains = [sum(step.seconds for step in period.steps) for period in account.rounds]
+    assert chains == pytest.approx([seconds] * 2, abs=0.05)
+    assert f"{size(outcome.total_bytes)} sent" in outcome.summary()
+    assert f"{size(outcome.total_bytes)} sent" in write(outcome.run.folder).read_text()
+
+
+@pytest.mark.parametrize("architecture", ["server", TREE, "gossip"], ids=["server", "hierarchy", "gossip"])
+@pytest.mark.parametrize("fault", ["processor", "uplink", "outage"])
+def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fault):
+    uploads = 2 if architecture == "gossip" else 1
+    planted, line = {
+        "processor": ({"seconds": {"train2": 70}}, "2 of 2 rounds: 70 s training"),
+        "uplink": ({"up_mbps": mbps(40)}, f"2 of 2 rounds: {40 * uploads} s uploading"),
+        "outage": ({"online": [[0, 0.5], [91, None]]}, "1 of 2 rounds: 90 s offline"),
+    }[fault]
+    devices = {"client3": {"seconds": {"train2": 1}} | planted, "client.*": {"seconds": {"train2": 5}}}
+    outcome = simulate(architecture, clock="virtual", devices=devices)
+    assert f"slowest: client3 decided {line}" in outcome.summary()
+
+
+@pytest.mark.parametrize(
+    ("options", "line"),
+    [
+        ({"enough": 2}, "client2 decided 2 of 2 rounds: 20 s training"),
+        ({"deadline_s": 35}, "client4 decided 2 of 2 rounds: 35 s without an answer"),
+    ],
+)
+def test_a_late_client_decides_a_round_with_a_deadline_but_not_one_with_a_quorum(options, line):
+    devices = {f"client{i}": {"seconds": {"train2": 10 * i}} for i in (1, 2, 3, 4)}
+    assert line in simulate("server", clock="virtual", devices=devices, **options).summary()
+
+
+def test_the_timeline_and_the_trace_have_each_phase_in_its_place():
+    link = {"up_mbps": mbps(8), "down_mbps": mbps(2), "online": [[0, 15], [25, None]]}
+    devices = {"client1": {"seconds": {"train2": 10}, **link}, "client.*": {"seconds": {"train2": 5}}}
+    folder = simulate("server", clock="virtual", devices=devices, rounds=1).run.folder
+    account = StoredAccount.read(folder)
+    expected = [("downloading", 2), ("training", 10), ("uploading", 3), ("offline", 10), ("uploading", 5)]
+    assert phases_of(account, "client1", 30) == expected
+    assert phases_of(account, "client2", 30) == [("training", 5), ("waiting", 25)]
+    assert phases_of(account, "server", 30) == [("waiting", 30)]
+
+    assert main(["report", str(folder), "--trace"]) == 0
+    events = json.loads((folder / "trace.json").read_text())["traceEvents"]
+    actors = {each["pid"]: each["args"]["name"] for each in events if each["name"] == "process_name"}
+    long = [each for each in events if actors[each["pid"]] == "client1" and each.get("dur", 0) > 1e6]
+    slices = [(each["name"], round(each["dur"] / 1e6)) for each in long if each["cat"] == "call"]
+    assert slices == [("train2", 30), *expected]
+    starts = {each["id"]: actors[each["pid"]] for each in events if each["ph"] == "s"}
+    arrows = {(starts[each["id"]], actors[each["pid"]]) for each in events if each["ph"] == "f"}
+    assert {("server", "client1"), ("client1", "server")} <= arrows
+
+
+def test_group_trainers_report_what_separate_actors_send():
+    grouped = simulate(TREE, updates=["delta", "int8"])
+    separate = simulate(TREE, updates=["delta", "int8"], devices={"latency_ms": 1})
+    assert grouped.messages_sent < separate.messages_sent
+    assert grouped.total_bytes == separate.total_bytes
+    assert StoredAccount.read(grouped.run.folder).links == StoredAccount.read(separate.run.folder).links
