@@ -25,7 +25,7 @@ from roleml.shared.accounting import call_log
 from roleml.shared.accounting.notes import PHASES, Note, Step, note_from_text, note_to_text
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.accounting.scopes import Call
-from tests.actors import DEADLINE_S, at, in_thread, wait_until
+from tests.actors import DEADLINE_S, Actors, at, in_thread, wait_until
 
 
 class Relay(rml.Role):
@@ -59,6 +59,13 @@ class Relay(rml.Role):
 
     def on_news(self, *_):
         self.arrived.put(self.send(100, "b"))
+
+
+@pytest.fixture
+def actors():
+    made = Actors()
+    yield made
+    made.stop()
 
 
 def relays(actors, **options):
