@@ -1,0 +1,76 @@
+"""The processor time that accounting adds to a call over RabbitMQ, at the caller and the callee together.
+
+Three pairs of actors take turns, so that a loaded machine slows all of them alike. The account of the first
+pair is idle, the second works for a coordinator's round, and the third is also recorded. The broker's own
+time is not included, so the share of a whole call is smaller.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Any
+
+import numpy as np
+from broker import open_url
+from runtime_broker import ROLE, Driver, Receiver, actor
+
+import roleml.essentials as rml
+from roleml.core.actor.meter import Meter, account_of
+from roleml.shared.accounting.notes import LEARNING
+from roleml.shared.accounting.scopes import working_for
+
+MODES = ("idle", "metered", "recorded")
+CALLS = 20
+MODEL = {"weight": np.zeros((784, 10), np.float32), "bias": np.zeros(10, np.float32)}
+KINDS: dict[str, Callable[[rml.Role, rml.RoleInstanceID], Any]] = {
+    "a service with 100 bytes": lambda role, target: role.call(target, "echo", {"data": bytes(100)}),
+    "a task with a model of 31 kB": lambda role, target: role.call_task(
+        target, "work", {"data": MODEL}
+    ).result(),
+}
+
+
+def start_pair(mode: str, url: str, stack: ExitStack) -> tuple[Driver, Meter | None]:
+    """Start a caller, and a callee with the name of the `mode`. Return the caller, and its meter if any."""
+    driver = Driver()
+    for name, role in ((mode, Receiver()), (f"{mode}-caller", driver)):
+        host = actor(name, url)
+        stack.callback(host.stop)
+        host.add_role(ROLE, role)
+        host.start()
+    if mode == "idle":
+        return driver, None
+    if mode == "recorded":
+        account_of(driver).start_log(2)
+    meter = stack.enter_context(Meter(driver).running())
+    meter.sampled = False  # as in most rounds of a long run
+    return driver, meter
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--broker", help="amqp://user:password@host/vhost; a private node if not given")
+    parser.add_argument("--turns", type=int, default=100)
+    options = parser.parse_args()
+    with open_url(options.broker) as (url, _), ExitStack() as stack:
+        pairs = {mode: start_pair(mode, url, stack) for mode in MODES}
+        for kind, call in KINDS.items():
+            seconds: dict[str, list[float]] = {mode: [] for mode in MODES}
+            for mode in MODES * options.turns:
+                driver, meter = pairs[mode]
+                with working_for(meter, LEARNING):
+                    began_s = time.process_time()
+                    for _ in range(CALLS):
+                        call(driver, rml.RoleInstanceID(mode, ROLE))
+                    seconds[mode].append((time.process_time() - began_s) / CALLS)
+            for mode in MODES:
+                ratio = statistics.median(np.divide(seconds[mode], seconds["idle"]))
+                print(f"{kind}, {mode}: {1e6 * statistics.median(seconds[mode]):.0f} us, {ratio - 1:+.1%}")
+
+
+if __name__ == "__main__":
+    main()
