@@ -53,7 +53,8 @@ def received_bytes(note: Note | None, body: Body) -> int:
     """Return the payload size of a message without decoding it. An earlier release sends no note."""
     if note is None:
         return body.nbytes - len(body.header)
-    return max(0, min(note.nbytes, body.nbytes))
+    most = body.nbytes
+    return note.nbytes if 0 <= note.nbytes <= most else most
 
 
 class Serving(Scope):
@@ -118,7 +119,8 @@ class Account:
                 scope = None
             elif scope is not None:
                 scope.has_called = True
-                before = self.chain_of(scope, now_s)
+                if log is not None or scope is not self.meter:  # else nobody reads the chain
+                    before = self.chain_of(scope, now_s)
             for target in targets:
                 call = Call(source, target, channel, note, scope, now_s)
                 call.is_control = control

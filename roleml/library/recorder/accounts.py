@@ -41,6 +41,8 @@ class Period(NamedTuple):
     sent: int = 0
     received: int = 0
     answered: bool = True
+    #: True if the step of the handler includes its waits for calls of its own
+    delegates: bool = False
     #: a round's number from 1, and whether its calls are in the sample
     number: int = 0
     sampled: bool = False

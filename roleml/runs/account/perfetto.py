@@ -10,7 +10,7 @@ from typing import Any
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.stored import StoredAccount, actor_of, placed_steps
 from roleml.runs.account.stragglers import decider_of
-from roleml.shared.accounting.notes import MEASUREMENT, OFFLINE, WAITING
+from roleml.shared.accounting.notes import COMPUTING, MEASUREMENT, OFFLINE, TRAINING, WAITING
 from roleml.shared.units import precise_duration
 
 Event = dict[str, Any]
@@ -88,6 +88,8 @@ class _Trace:
             name = step.phase
             if step.actor != callee:
                 name = f"{WAITING}: {self._name_of(step.actor) or 'others'} {step.phase}"
+            elif period.delegates and name in (COMPUTING, TRAINING):
+                name += f", or {WAITING} for its calls"
             if end_us > begin_us:
                 phases.append({**whole, "name": name, "ts": begin_us, "dur": end_us - begin_us, "args": {}})
         self.events += phases

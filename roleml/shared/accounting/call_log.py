@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections import deque
+from collections import defaultdict, deque
 from itertools import islice
 from typing import Any
 
-from roleml.shared.accounting.notes import MEASUREMENT, WAITING, Steps
+from roleml.shared.accounting.notes import MEASUREMENT, Steps
 from roleml.shared.accounting.scopes import Call
 
 #: The number of partners with totals of their own. Further ones are added up, under an empty name.
@@ -28,7 +28,7 @@ class _Totals:
     def __init__(self) -> None:
         self.calls = self.sent = self.received = self.measured = 0
         self.longest_s = 0.0
-        self.seconds: dict[str, float] = {}
+        self.seconds: defaultdict[str, float] = defaultdict(float)
 
 
 class CallLog:
@@ -92,10 +92,7 @@ class CallLog:
         totals = self.totals_of(call.target)
         totals.calls += not call.is_control
         totals.longest_s = max(totals.longest_s, call.ended_s - call.began_s)
-        by_phase = totals.seconds
-        for actor, phase, seconds, _ in call.steps(nested=True):
-            own_phase = phase if actor == call.target[0] else WAITING
-            by_phase[own_phase] = by_phase.get(own_phase, 0.0) + seconds
+        call.add_seconds_to(totals.seconds)
 
     def add_sample(self, call: Call) -> None:
         """Record a single call that has ended."""
@@ -111,6 +108,7 @@ class CallLog:
             sent=call.request.nbytes,
             received=call.reply_bytes,
             answered=call.reply is not None,
+            delegates=call.request.sampled and bool(call.reply and call.reply.chain),
         )
 
     def add_outage(self, actor: str, began_s: float, ended_s: float) -> None:

@@ -50,7 +50,10 @@ def _size(value: Any, levels: int) -> int:
         raise RecursionError
     total = 0
     for item in items:
-        if type(item) not in _SCALARS:
+        kind = type(item)
+        if kind is bytes:
+            total += len(item)
+        elif kind not in _SCALARS:
             total += _size(item, levels - 1)
     return total
 

@@ -7,6 +7,7 @@ steps that had led up to it. The call that ends last passes that chain on, exten
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -24,6 +25,7 @@ from roleml.shared.accounting.notes import (
     QUEUED,
     TRAINING,
     UNANSWERED,
+    WAITING,
     Note,
     Step,
     Steps,
@@ -69,6 +71,20 @@ class Call:
         self.request = request
         self.scope = scope
         self.began_s = began_s
+
+    def add_seconds_to(self, by_phase: defaultdict[str, float]) -> None:
+        """Add the phases of the ended call to its callee's sums. Steps of other actors count as waiting."""
+        reply = self.reply
+        seconds = self.ended_s - self.began_s
+        if reply is not None and reply.handled_s is not None and not (self.offline_s or self.request.purpose):
+            rest_s = seconds - reply.queued_s - reply.handled_s
+            if rest_s >= 0 and not (reply.chain or reply.transfer or reply.request_transfer):  # most calls
+                by_phase[TRAINING if reply.has_trained else COMPUTING] += reply.handled_s
+                by_phase[QUEUED] += reply.queued_s
+                by_phase[QUEUED if self.is_grouped else IN_TRANSIT] += rest_s
+                return
+        for step in self.steps(nested=True):
+            by_phase[step.phase if step.actor == self.target[0] else WAITING] += step.seconds
 
     def steps(self, *, nested: bool) -> Steps:
         """Return the phases of the ended call in order. They add up to its duration.
