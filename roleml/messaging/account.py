@@ -232,6 +232,14 @@ class Account:
                 if self.log is not None:
                     self.log.add_outage(actor, began_s, now_s)
 
+    def record_open_outages(self, since_s: float) -> None:
+        """Record the outages of sampled callees that have not ended, from a time on. Needs the lock."""
+        if self.log is not None:
+            for actor in sorted(self.log.callees):
+                began_s, ended_s = self._outages.get(actor, (0.0, 0.0))
+                if ended_s == math.inf:
+                    self.log.add_outage(actor, max(began_s, since_s), time.monotonic())
+
     def forget_presence(self, actor: str) -> None:
         """Forget the outage of an actor that is no longer watched."""
         self._outages.pop(actor, None)

@@ -177,7 +177,7 @@ def test_the_largest_links_and_the_actors_that_failed_or_sent_most_are_shown(
     assert re.findall(r"width:([\d.]+)", traffic) == ["100.0", "25.0"]
     rows = [words(row) for row in re.findall("<tr><td.*?</tr>", actors)]
     assert rows == ["b r h, 7 3 s 9 B 0", "c r h, 7 3 s 1 B 4 c/r.s: KeyError: x"]
-    assert "3 actors 15 B sent" in words(section(run, "summary"))
+    assert "3 actors 15 B through the broker" in words(section(run, "summary"))
 
 
 @pytest.mark.parametrize(("most", "note"), [(2, "a WARNING b c"), (1, "WARNING b c")])

@@ -34,10 +34,10 @@ def top(run: Run = RUN, *, live: bool = False, **values: Any) -> str:
 
 def test_the_facts_have_the_duration_and_all_bytes() -> None:
     run = replace(RUN, actors={name: {"sent": {"nbytes": 1500}} for name in "ab"})
-    assert top(run) == "study finished duration 1:01 2 actors 3.0 kB sent"
+    assert top(run) == "study finished duration 1:01 2 actors 3.0 kB through the broker"
     assert (
         top(replace(run, actor_count=9, complete=False))
-        == "study not finished duration 1:01 9 actors 3.0 kB sent"
+        == "study not finished duration 1:01 9 actors 3.0 kB through the broker"
     )
 
 

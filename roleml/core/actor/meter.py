@@ -93,6 +93,8 @@ class Meter(Scope):
                 chain = shorten_chain(account.chain_of(self, self._ended_s))
                 details = {"source": self._role, "number": number, "sent": nbytes, "sampled": self.sampled}
                 account.log.add_entry("round", self.began_s, seconds, chain, **details)
+                if self.sampled:
+                    account.record_open_outages(self.began_s)
         return reading
 
     def add_measuring(self, began_s: float, ended_s: float) -> None:

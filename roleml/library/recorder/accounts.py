@@ -43,7 +43,7 @@ class Period(NamedTuple):
     answered: bool = True
     #: True if the step of the handler includes its waits for calls of its own
     delegates: bool = False
-    #: a round's number from 1, and whether its calls are in the sample
+    #: a round's number from 1, and whether its calls are in the sample; for a cut, whether it hits rounds
     number: int = 0
     sampled: bool = False
 
@@ -109,6 +109,7 @@ class AccountFiles:
         self._folder = folder
         self._lock = threading.Lock()
         self._totals = read_totals(folder)
+        self._sampled_actors: set[str] = set()
 
     def known(self) -> dict[str, dict[str, int]]:
         """Return the number of entries that were written, by actor and then by process."""
@@ -139,14 +140,21 @@ class AccountFiles:
                 replace_text(self._folder / TOTALS, json.dumps(self._totals) + "\n", durable=False)
 
     def _append(self, entries: list[dict[str, Any]]) -> None:
-        """Write the rounds, and other entries while the sample has room."""
+        """Write the rounds, and other entries while the sample has room. Outages need a sampled call."""
+        for entry in entries:
+            if entry["kind"] != "outage":
+                self._sampled_actors.update(
+                    entry.get(end, "").partition("/")[0] for end in ("source", "target")
+                )
         lines = []
         for entry in entries:
+            if entry["kind"] == "outage" and entry.get("target") not in self._sampled_actors:
+                continue
             if entry["kind"] != "round":
                 self._totals["samples"] += 1
             if entry["kind"] == "round" or self._totals["samples"] < MOST_PERIODS:
                 lines.append(entry)
             elif self._totals["samples"] == MOST_PERIODS:
-                lines.append({"kind": "cut", "began": entry["began"], "seconds": 0})
+                lines.append({"kind": "cut", "began": entry["began"], "seconds": 0, "sampled": True})
         with open_to_append(self._folder / PERIODS) as file:
             file.writelines(json.dumps(line) + "\n" for line in lines)

@@ -41,7 +41,8 @@ def sampled_window(account: StoredAccount) -> tuple[float, float]:
     began = periods[0].began
     ends = [max(period.ended for period in periods)]
     ends += [period.began for period in account.rounds if not period.sampled]
-    ends += [period.began for period in account.samples if period.kind == "cut" and period.began > began]
+    cuts = [period for period in account.samples if period.kind == "cut" and period.began > began]
+    ends += [cut.began for cut in cuts if cut.sampled or not account.rounds]
     return began, min(ends)
 
 

@@ -49,7 +49,7 @@ def timeline_html(run: Run) -> str:
         remarks.append("Vertical lines separate the rounds.")
     if len(rounds) < len(account.rounds):
         remarks.append(f"Shown: the first {len(rounds)} of {len(account.rounds)} rounds.")
-    elif any(period.kind == "cut" for period in account.samples):
+    elif any(period.kind == "cut" and period.began == ended for period in account.samples):
         remarks.append("Only the first calls of the run were recorded.")
     if account.callees.keys() - activity.keys():
         remarks.append(f"These are {len(activity)} actors, with a sample of their calls.")

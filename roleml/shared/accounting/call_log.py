@@ -47,19 +47,20 @@ class CallLog:
         self._totals: dict[tuple[str, str], _Totals] = {}
         self._entries: deque[dict[str, Any]] = deque(maxlen=_MOST_ENTRIES)
         self._count = self._samples = self._outages = 0
-        self._callees: set[str] = set()
-        self._is_cut = False
+        #: the actors whose calls are in the sample
+        self.callees: set[str] = set()
+        self._cuts: set[bool] = set()
 
     def admit(self, callee: str, *, in_round: bool, has_decided: bool = False) -> bool:
         """Give a call of this actor a place in the sample, or return False if there is none."""
         if self._samples >= (MOST_SAMPLES if in_round else self._most_outside_rounds):
-            if not self._is_cut:
-                self._is_cut = True
-                self.add_entry("cut", time.monotonic(), 0.0)
+            if in_round not in self._cuts:
+                self._cuts.add(in_round)
+                self.add_entry("cut", time.monotonic(), 0.0, sampled=in_round)
             return False
-        if callee not in self._callees:
-            if len(self._callees) < SAMPLED_CALLEES * (1 + has_decided):
-                self._callees.add(callee)
+        if callee not in self.callees:
+            if len(self.callees) < SAMPLED_CALLEES * (1 + has_decided):
+                self.callees.add(callee)
             elif not has_decided:
                 return False
         self._samples += 1

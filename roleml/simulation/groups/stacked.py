@@ -29,6 +29,7 @@ from roleml.library.rounds.local_training import LocalTrainer, Request, plan_of,
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.shared.accounting.scopes import current_scope
 from roleml.simulation.groups.client import Call, Client
 
 if TYPE_CHECKING:
@@ -59,14 +60,21 @@ class Stacks:
         for call in calls:
             untrained.setdefault(stack_of[call.target], []).append(call)
         ready: dict[Any, _Member] = {}
+        seconds_each: dict[Any, float] = {}
 
         def serve(call: Call) -> tuple[Any, int]:
             if stack_of[call.target] in untrained:
                 with self._lock:
                     if (stack := untrained.get(stack_of[call.target])) is not None:
+                        began_s = time.monotonic()
                         ready.update(self._train(stack))
+                        seconds_each[stack_of[call.target]] = (time.monotonic() - began_s) / len(stack)
                         del untrained[stack_of[call.target]]
             member = ready.pop(call.target, None)
+            scope = current_scope.get()
+            if scope is not None:  # the account gives each client an equal share of its stack's time
+                scope.began_s = time.monotonic() - seconds_each.get(stack_of[call.target], 0.0)
+                scope.has_trained = member is not None
             token = trained_ahead.set(None if member is None else member.finish)
             try:
                 return self._client(call.target.actor_name).serve(call)

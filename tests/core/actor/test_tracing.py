@@ -167,3 +167,24 @@ def test_the_service_is_named_roleml_unless_the_user_names_it(
     (provider,) = provided
     provider.shutdown()
     assert provider.resource.attributes["service.name"] == name
+
+
+class Halver(rml.Role):
+    @rml.Task(expand=True)
+    def halve(self, _: rml.RoleInstanceID, data: bytes) -> bytes:
+        return data[::2]
+
+
+def test_the_span_of_a_call_has_the_figures_of_the_account(
+    actors: Actors, spans: InMemorySpanExporter
+) -> None:
+    probe = Probe()
+    for name in "ab":
+        actors.start(name, {"halver": Halver()})
+    actors.start("caller", {"probe": probe}, tracing=True)
+    with rml.measuring():
+        probe.call_task_group([at("a/halver"), at("b/halver")], "halve", payloads={"data": bytes(100)})
+    found = dict(named(spans, 1)["halver.halve", SpanKind.PRODUCER].attributes or {})
+    assert (found["roleml.request_bytes"], found["roleml.reply_bytes"]) == (200, 100)
+    assert found["roleml.measurement"] is True
+    assert "roleml.seconds.computing" in found
