@@ -54,7 +54,8 @@ class Period(NamedTuple):
     @staticmethod
     def parse(entry: Any) -> Period:
         """Convert an entry of a `CallLog`. Raises TypeError or ValueError if it is something else."""
-        period = Period(**entry)
+        # an actor of a later version may add fields
+        period = Period(**{name: value for name, value in dict(entry).items() if name in Period._fields})
         for name in (period.kind, period.source, period.target, period.channel):
             parse_name(name)
         for amount in (
