@@ -41,6 +41,8 @@ class Answer(Enum):
     FAILURE = "failure"
     #: the task has not begun, but is stored for a simulated device
     STORED = "stored"
+    #: a measurement has not reached a simulated device, which is offline for long
+    OFFLINE = "offline"
 
 
 class Envelope(NamedTuple):

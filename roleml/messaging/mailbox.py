@@ -525,7 +525,7 @@ class Mailbox:
         if envelope.kind is Kind.RESULT:
             if pending is None:
                 self.account.count_late_reply(envelope, body)
-            elif pending.returned:
+            elif pending.returned or envelope.answer is Answer.OFFLINE:
                 self._abandon(pending, delivered=False)
             elif pending.call is not None:
                 self.account.end_call(pending.call, envelope.note, received_bytes(envelope.note, body))
@@ -535,6 +535,10 @@ class Mailbox:
             pending.keep()
         elif envelope.kind is Kind.ACCEPTED:
             pending.accept()
+        elif envelope.answer is Answer.OFFLINE:
+            self._run_later(
+                pending.fail(MsgConnectionError(f"cannot reach {pending}: its device is offline"))
+            )
         elif envelope.answer is Answer.VALUE:
             callbacks = pending.succeed(self._codec.opener(envelope, body))
             if callbacks:

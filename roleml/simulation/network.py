@@ -12,13 +12,15 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
-from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Step, Steps
+from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
 from roleml.simulation.devices import Device
 from roleml.simulation.outages import VisibleOutages
 from roleml.simulation.timeline import Timeline
 
 #: the number of outages within one transfer that keep their places; further ones are added up
 _MOST_OUTAGES = 3
+#: A task that measures passes through an outage that ends within this time. Otherwise, it fails at once.
+SHORT_OUTAGE_S = 600.0
 _ANSWERS = (Kind.ACCEPTED, Kind.RESULT)
 
 
@@ -131,6 +133,11 @@ class _Pipe:
         due_s = self._free_s + device.latency_s + self._draws.uniform(0, device.jitter_s)
         self._last_s = max(self._last_s, due_s)
         return self._last_s
+
+    def is_offline_for_long(self) -> bool:
+        """Return true if the device will not be online within `SHORT_OUTAGE_S`."""
+        now_s = self._timeline.now_s
+        return self._timeline.runs and self._device.online.next_online(now_s) > now_s + SHORT_OUTAGE_S
 
     def may_pause(self) -> bool:
         """Return true if the device is offline, or will be."""
@@ -292,20 +299,23 @@ class _Delayed:
         self._cancelled: set[tuple[str, str]] = set()  # calls whose cancellation is still in the pipe
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
+        measures = envelope.note is not None and envelope.note.purpose == MEASUREMENT
+        if measures and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
+            self._answer(envelope, Kind.RESULT, Answer.OFFLINE)
+            return
         if envelope.kind is Kind.CANCEL:
             self._cancelled.add((envelope.source[0], envelope.id))
         elif envelope.kind is Kind.TASK and not self._transport.keeps_tasks and self._down.may_pause():
-            self._confirm(envelope)
+            self._answer(envelope, Kind.ACCEPTED, Answer.STORED)  # as RabbitMQ would, so `call_task` returns
         elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
             self._outages.remind()
         self._down.push_message([envelope], body.nbytes, lambda arrived: self._take(arrived[0], body))
 
-    def _confirm(self, task: Envelope) -> None:
-        """Tell the caller that its task is stored, as RabbitMQ would. Then `call_task` returns."""
-        stored = Envelope(
-            Kind.ACCEPTED, task.id, task.target, task.source, task.channel, answer=Answer.STORED
-        )
-        self._transport.send([stored], Codec().encode(None))
+    def _answer(self, task: Envelope, kind: Kind, answer: Answer) -> None:
+        """Answer a task in place of the actor, without a delay by its device."""
+        note = task.note and Note(task.note.purpose)
+        reply = Envelope(kind, task.id, task.target, task.source, task.channel, answer=answer, note=note)
+        self._transport.send([reply], Codec().encode(None))
 
     def _take(self, envelope: Envelope, body: Body) -> None:
         """Deliver a message, unless it is a task that was cancelled in transit."""

@@ -124,12 +124,12 @@ def test_a_long_wait_names_the_options():
     assert sum("'deadline_s'" in text for text in outcome.warnings) == 1
 
 
-def test_the_baselines_wait_for_a_slow_client_and_not_for_an_absent_one():
+def test_the_baselines_take_no_simulated_time_and_leave_an_absent_client_out():
     devices = {"client2": {"online": [[DAY_S, None]]}, "client3": {"seconds": {"train-alone": 900}}}
     outcome = simulate("server", clients=3, devices=devices, deadline_s=20, baselines=True)
     rows = outcome.result["baselines"]["clients"]
     assert [name for name, row in rows.items() if "local" in row] == ["client1", "client3"]
-    assert outcome.seconds < 2000
+    assert outcome.seconds < 100
 
 
 def test_a_doubled_deadline_is_a_warning():

@@ -98,6 +98,14 @@ def test_a_late_client_decides_a_round_with_a_deadline_but_not_one_with_a_quorum
     assert line in simulate("server", clock="virtual", devices=devices, **options).summary()
 
 
+@pytest.mark.parametrize(("back_s", "tested"), [(300, 4), (3000, 3)])
+def test_a_test_passes_a_short_outage_and_waits_for_none(back_s, tested):
+    devices = {"client1": {"online": [[0, 5], [back_s, None]]}, "client2": {"seconds": {"train2": 10}}}
+    options = {"rounds": 1, "validation": 0.2, "metric": "clients.loss"}
+    outcome = simulate("server", clock="virtual", devices=devices, **options)
+    assert (round(outcome.seconds), rounds_of(outcome)[0]["clients.val_loss.count"]) == (10, tested)
+
+
 def test_the_timeline_and_the_trace_have_each_phase_in_its_place():
     link = {"up_mbps": mbps(8), "down_mbps": mbps(2), "online": [[0, 15], [25, None]]}
     devices = {"client1": {"seconds": {"train2": 10}, **link}, "client.*": {"seconds": {"train2": 5}}}
