@@ -308,7 +308,7 @@ class Account:
     def note_for_event(self, channel: str, content: Any, body: Body, actors: Collection[str]) -> Note | None:
         """Return the note for an event to these subscribed `actors`. With the meter here, also count it."""
         purpose = current_purpose.get()
-        if purpose is None or channel in _TELEMETRY or not (self.is_active or purpose):
+        if purpose is None or channel in _TELEMETRY:
             return None
         nbytes = sent_bytes(content, body)
         if self.meter is None:

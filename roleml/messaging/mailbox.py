@@ -222,7 +222,9 @@ class Mailbox:
     ) -> None:
         """Send an event to the subscribed `actors`. Raises ``EncodeError`` if the content cannot be sent."""
         body = self._codec.encode(content)
-        note = self.account.note_for_event(channel, content, body, actors)
+        note = None
+        if self.account.is_active or current_purpose.get():
+            note = self.account.note_for_event(channel, content, body, actors)
         envelopes = [Envelope(Kind.EVENT, "", source, ("", ""), channel, sequence, note=note)]
         self.stats.add_message(envelopes, body.nbytes)
         (envelope,) = self._codec.sign(envelopes, body) if body.pickled else envelopes

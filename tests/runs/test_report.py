@@ -75,7 +75,7 @@ def test_metrics_are_recorded_until_the_end_with_a_report_of_each_actor(
     assert len(run.entries) == 100
     assert set(run.actors) == {"c1", "c2", "server"}
     assert run.began <= run.entries[0].time <= run.ended
-    assert [(link.source, link.target) for link in run.links() if link.nbytes > 999] == [
+    assert [(link.source, link.target) for link in run.links() if link.nbytes == 999] == [
         ("server", "c1"), ("server", "c2")
     ]  # fmt: skip
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from roleml.core.actor.meter import counting
+from roleml.core.actor.meter import Reading, counting
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -129,6 +129,7 @@ class TableServer(Role):
                 members,
                 {c: r for c, r in self._reasons.items() if c not in members},
             )
+            cost = Reading()
             try:
                 with counting(self) as cost:
                     result = work()

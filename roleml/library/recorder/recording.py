@@ -185,7 +185,9 @@ class Recording:
         """Ask for reports, and subscribe to roles that are new. Return all sources of these actors."""
         logged, recorded, sources = list[RoleInstanceID](), list[RoleInstanceID](), []
         reports = self._ask(actors, timeout_s)
-        self._record.add_accounts(partial(self._fetch_accounts, reports, timeout_s))
+        with_account = [name for name, report in reports.items() if report.get("has_account")]
+        if with_account:
+            self._record.add_accounts(partial(self._fetch_accounts, with_account, timeout_s))
         for name, report in reports.items():
             if self.folder is not None and report["log_remote"] and name not in self._logged:
                 self._logged.add(name)
@@ -224,7 +226,7 @@ class Recording:
                 mailbox.cancel(request)
             try:
                 export = request.value()
-            except MessagingError:  # it has left, is busy, or runs an earlier release
+            except MessagingError:  # it has left, or is busy
                 continue
             if is_valid_export(name, export):
                 yield export

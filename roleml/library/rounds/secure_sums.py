@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.meter import counting
+from roleml.core.actor.meter import Reading, counting
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -134,6 +134,7 @@ class SecureSums:
                 receipts[name] = checked_receipt(answer, wanted)
             except ValueError as error:
                 total.failed[RoleInstanceID.of(name)] = str(error)
+        cost = Reading()
         try:
             with counting(self._role) as cost:
                 self._run_protocol(receipts, max(self.threshold, at_least), total)

@@ -16,24 +16,30 @@ import pytest
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.short_form.plan import SampleFormat
 from roleml.federated.site_summary import summarise_site_run
 from roleml.federated.training import experiment_of
 from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.store import Folder
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
+from roleml.hub.common.messages import Assignment
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Submission
+from roleml.hub.site_rules.policy import Allowed, refusal_reason
 from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.library.data import read
 from roleml.library.data.loading import _join_small_batches
 from roleml.library.models.sent_weights import WEIGHTS_FOLDER, WithSentWeights
+from roleml.library.prediction.saved import model_element
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.hub.site_rules.test_planted_values import found_in, leaves_of
-from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, write_tables
+from tests.hub.sites import NAMES, Sites, commanded, network_run, rows_of, schema, statistics, write_tables
 
 READERS = """
 import csv
+from pathlib import Path
 import numpy as np
 
 def columns(path, *names):
@@ -48,6 +54,26 @@ def diseases(path):
 
 def incomes(path):
     return columns(path, "age").astype(float), columns(path, "income")[:, 0].astype(float)
+
+def stages(path):
+    ages = columns(path, "age").astype(float) / 60
+    return ages, np.resize([1, 2] if "north" in path else [2, 3, 17], len(ages))
+
+def rare_stage(path):
+    ages, labels = stages(path)
+    labels[0] = 13
+    return ages, labels
+
+class Scans:
+    def __init__(self, path):
+        self.files = sorted(Path(path).with_suffix(".scans").iterdir())
+    def __len__(self):
+        return len(self.files)
+    def __getitem__(self, at):
+        return np.array([1 / len(self.files[at].read_text())]), at % 2
+
+def all_scans(path):
+    return [1 / len(file.read_text()) for file in Scans(path).files]
 
 def broken(path):
     return columns(path, "patient").astype(float)
@@ -147,6 +173,8 @@ def test_a_continued_run_needs_neither_a_sample_nor_a_signature(sites: Sites, tr
         ("incomes", {}, "the mean of the target stays at this site"),
         ("readmissions", {"normalize": True}, "needs the means or categories"),
         ("diseases", {}, "the names of the classes stay at this site"),
+        ("stages", {}, ""),
+        ("rare_stage", {}, "list all of them as 'classes'"),
         ("broken", {}, "ValueError"),
     ],
 )
@@ -161,6 +189,30 @@ def test_a_survey_tells_no_value(sites: Sites, reader: str, options: Any, told: 
         formats["north"]["options"]["transforms"] = ["readers.broken"]
         with pytest.raises(CommandError, match="is not RoleML's"):
             common_format(formats)
+
+
+@pytest.mark.parametrize("reason", ["keys", "rule", "run", "none"])
+def test_a_survey_finds_the_classes_of_a_simulation_in_a_sum(
+    sites: Sites, monkeypatch: Any, reason: str
+) -> None:
+    if reason != "keys":
+        monkeypatch.delenv("ROLEML_KEYS")
+    simulated = read(["north.csv", "south.csv"], reader="readers.stages").schema.classes
+    draft = draft_of(reader="readers.stages", updates="secure-sum" if reason == "run" else None)
+    seen = sites.run(survey_submission(draft), trusting(requires=["secure-sum"] if reason == "rule" else []))
+    assert common_format(Run.read(seen.folder).result["formats"]).schema["classes"] == simulated
+    arrays = [each for each in leaves_of(seen.sent) if isinstance(each, np.ndarray)]
+    assert any(np.count_nonzero(each) == 3 for each in arrays) == (reason == "none")
+
+
+def test_a_survey_keeps_the_least_number_of_sites(sites: Sites) -> None:
+    survey = survey_submission(draft_of(reader="readers.stages"))
+    assert "needs 3 sites" in sites.run(survey, trusting(requires=[{"secure-sum": {"sites": 3}}])).reasons[0]
+
+
+def test_a_sample_suffices_if_only_the_sites_have_the_data_for_testing(sites: Sites) -> None:
+    draft = replace(draft_of(reader="readers.stages", test="later-patients"), sample=["north.csv"])
+    assert "$data:later-patients" in draft.submission().study.texts
 
 
 @pytest.mark.parametrize(
@@ -181,8 +233,62 @@ def test_the_rules_hold_for_a_reader(sites: Sites, rules: Any, told: str) -> Non
     assert found_in(seen, sites.folder) == set()
 
 
+@pytest.mark.parametrize("rules", [{}, {"min_count": 5}])
+@pytest.mark.parametrize("reader", ["Scans", "all_scans"])
+def test_only_the_owner_learns_which_file_is_broken(
+    sites: Sites, monkeypatch: Any, reader: str, rules: Any
+) -> None:
+    monkeypatch.delenv("ROLEML_KEYS")
+    sites.names = NAMES[:1]
+    Path("north.scans").mkdir()
+    for number in range(40):
+        Path(f"north.scans/zqpatient{number:02}").write_text("" if number == 31 else "scan")
+    with pytest.raises(ZeroDivisionError) as raised:
+        read("north.csv", reader=f"readers.{reader}")
+    assert "north.scans/zqpatient31" in raised.value.__notes__[-1]
+    submission = replace(
+        draft_of(reader=f"readers.{reader}"), surveyed=SampleFormat(schema() | {"inputs": []})
+    ).submission()
+    seen = sites.run(submission, {"trusts": trusting()["trusts"], **rules})
+    told = f"{seen.reasons}{seen.error}{seen.sent}"
+    assert "ZeroDivisionError" in told
+    assert "zq" not in told
+    assert "index 31" not in told
+    if sys.version_info >= (3, 11):  # earlier tracebacks have no notes
+        assert "zqpatient31" in next(sites.folder.rglob("errors.log")).read_text()
+
+
 def test_an_unsigned_run_cannot_use_the_library_as_a_reader(sites: Sites) -> None:
     assert "the reader table is not allowed" in sites.run(network_run(reader="table"), {}).reasons[0]
+
+
+def test_a_column_may_be_called_reader(sites: Sites) -> None:
+    (sites.folder / "study.yaml").write_text(json.dumps(statistics(ranges={"reader": [0, 4.5]})))
+    submission = Draft.read(sites.folder / "study.yaml", None, {}, {}).submission()
+    assert refusal_reason(sites.settings("north", {}), Assignment(1, "alice", "a"), submission) == ""
+
+
+def test_a_wildcard_allows_the_public_names_that_it_matches() -> None:
+    allowed = Allowed(["roleml.library.recorder.Metrics*"])
+    allowed("roleml.library.recorder.MetricsRecorder")
+    allowed("roleml.library.recorder.base.MetricsRecorder")
+    with pytest.raises(ValueError, match="is not allowed"):
+        allowed("roleml.library.recorder.recording.Recording")
+
+
+def test_sent_weights_are_only_data_and_a_folder_of_them_needs_trust(sites: Sites, trained: Any) -> None:
+    study = draft_of(start_from=trained).submission().study
+    for ending in (".py", ".pkl", "/pytorch_model.bin", "/modeling.py"):
+        with pytest.raises(ValueError, match="is not data"):
+            Submission.unpack(Submission.of(study, weights={"0" * 32 + ending: b""}).pack())
+    with_folder = Submission.of(study, weights={"0" * 32 + "/config.json": b"{}"})
+    assert "could name any file or code" in sites.run(with_folder, {"allow": ["pretrained"]}).reasons[0]
+
+
+def test_a_downloaded_model_cannot_name_code_for_its_submitter_to_run_and_sign() -> None:
+    stored = {"class": "torch-module", "arguments": {"trial": {"loss": "readers.broken"}}}
+    with pytest.raises(ValueError, match="names code as its default loss"):
+        model_element(stored, "torch.nn.Identity", {})
 
 
 def test_a_sampler_cannot_fill_a_batch_with_one_row() -> None:
