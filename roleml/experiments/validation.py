@@ -67,6 +67,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
     from roleml.experiments.short_form.stack import check_stack
+    from roleml.experiments.short_form.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
     from roleml.library.algorithms import make_algorithm
 
@@ -85,7 +86,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
         check_warnings = _check_roles(experiment, experiment.short)
         model = None
         partial = False
-        warnings = plan.warnings
+        warnings = [*plan.warnings, *omitted_reader_warnings(plan.given, plan.folder)]
         description = replace(experiment.description, changes_test=plan.changes_test)
         if not uses_columns(short) and not plan.options.test_only:
             sample = None

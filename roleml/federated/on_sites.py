@@ -115,9 +115,8 @@ class HubCall:
         """Return the lines that tell after Ctrl-C how to get the run's result, or to stop it."""
         hub = "URL" if "://" in self.hub else repr(self.hub)  # a URL may have a password
         arguments = [str(number)]
-        model = with_objects(options.get("model"))
-        if model is not None and not options.get("test_only"):
-            arguments.append(repr(model) if isinstance(model, str) else getattr(model, "__name__", "model"))
+        if not options.get("test_only"):
+            arguments += _code_arguments(options)
         return (
             f"run {number} goes on\n"
             f"  to attach again: federated.attach({', '.join(arguments)}, hub={hub})\n"
@@ -150,6 +149,16 @@ class HubCall:
         """Print a text for the user, unless the call is quiet."""
         if not self.quiet:
             print(fitted(text, sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
+
+
+def _code_arguments(options: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the arguments that give `attach` the user's code, such as `UNet` and `loss=dice`."""
+    for name in ("model", "loss", "evaluate", "transforms"):
+        value = with_objects(options.get(name))
+        if value is None:
+            continue
+        source = repr(value) if isinstance(value, str) else getattr(value, "__name__", name)
+        yield source if name == "model" else f"{name}={source}"
 
 
 def _error_of(view: RunView, *advice: str) -> Exception:

@@ -149,6 +149,8 @@ def attach(
     model: Any = None,
     *,
     hub: FilePath,
+    loss: Any = None,
+    evaluate: Any = None,
     transforms: Any = None,
     output: FilePath | None = None,
     quiet: bool = False,
@@ -159,6 +161,8 @@ def attach(
         number: the number of the run at the hub.
         model: your own model, as you passed it to `train`. See `load` for the models that need none.
         hub: your invitation to the hub, or its broker's URL.
+        loss: your own loss, if the training had one. A later test of the result uses it.
+        evaluate: your own function for testing, likewise.
         transforms: your own transforms, if the training had any.
         output: the folder for the run; by default `runs/hub-NUMBER-NAME`.
         quiet: print only warnings.
@@ -168,7 +172,7 @@ def attach(
         HandlerError: the run has failed.
         MissingCodeError: the run needs `model` or `transforms`. It is downloaded all the same.
     """
-    code = without_empty({"model": model, "transforms": transforms})
+    code = without_empty({"model": model, "loss": loss, "evaluate": evaluate, "transforms": transforms})
     return _hub_call(hub, output, quiet).attach(number, code)
 
 

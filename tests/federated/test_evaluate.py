@@ -122,6 +122,15 @@ def test_a_reader_trains_like_the_objects_that_it_returns(paths: list[str]) -> N
     assert by_reader.result == by_objects.result
 
 
+def test_a_test_without_the_reader_of_the_training_warns(paths: list[str], capsys: Any) -> None:
+    trained = federated.train("mlp", paths, reader=arrays, rounds=1, quiet=True)
+    x, y = arrays("a")
+    np.savez("other.npz", x=x, y=y)
+    for data, warns in (("other.npz", True), ((x, y), False)):
+        federated.evaluate(trained, data)
+        assert ("was trained with the reader" in capsys.readouterr().out) == warns
+
+
 def test_a_pair_from_a_reader_is_for_training_and_testing(paths: list[str]) -> None:
     assert read("a", reader=two_parts).size("test") == 7
     assert read({"north": "a", "south": "b"}, reader=two_parts).size("test", "south") == 7

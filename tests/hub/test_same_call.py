@@ -165,15 +165,16 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
         with pytest.raises(KeyboardInterrupt):
             federated.train(model, "scans", start_from=real, **options, **at_hub(world))
     number = max(run.number for run in world.client().overview().runs)
-    assert f"federated.attach({number}, model, hub=URL)" in capsys.readouterr().err
-    continued = federated.attach(number, model, hub=world.urls["alice"])
+    assert f"federated.attach({number}, model, loss=loss, hub=URL)" in capsys.readouterr().err
+    continued = federated.attach(number, model, loss=options["loss"], hub=world.urls["alice"])
     assert_same_weights(real, federated.train(model, paths, **options))
     assert_same_weights(continued, federated.train(model, paths, start_from=real, **options))
 
-    tested = federated.evaluate(real, "scans", reader=mine.read, **at_hub(world))
+    tested = federated.evaluate(continued, "scans", reader=mine.read, **at_hub(world))
     with torch.no_grad():
         errors = [
-            (real.model(x) - x).abs().mean().item() for (x,) in (mine.read(each).tensors for each in paths)
+            (continued.model(x) - x).abs().mean().item()
+            for (x,) in (mine.read(each).tensors for each in paths)
         ]
     assert tested.result["test_loss"] == pytest.approx(sum(errors) / 3, rel=1e-5)
     own = json.loads((world.folder / f"roleml-north/scores/run-{number + 1}.json").read_text())

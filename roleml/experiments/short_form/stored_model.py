@@ -14,7 +14,9 @@ from roleml.library.models.files import model_file
 from roleml.library.prediction.saved import MODEL_FILE, refuse_own_transforms, stored_data_options
 from roleml.library.trees.forest import Forest
 from roleml.runs.folder import CONFIG, PREDICTOR
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
+from roleml.shared.named import Named
 from roleml.shared.yaml_files import load_yaml
 
 
@@ -91,3 +93,23 @@ class StoredModel:
             "columns": list(problem.inputs),
             "types": dict(problem.inputs),
         }
+
+
+def omitted_reader_warnings(options: Mapping[str, Any], folder: Path) -> list[str]:
+    """Return a warning if the run of `start_from` had a `reader`, and these options read files without one.
+
+    The paths in the options are relative to `folder`.
+    """
+    if not options.get("start_from") or options.get("reader") or isinstance(options.get("data"), Named):
+        return []
+    try:
+        stored = StoredModel.at(str(folder / options["start_from"]))
+    except ValueError:  # a file with only weights
+        return []
+    reader = value_at(stored.description, "short_form", "federated", "reader")
+    if not reader:
+        return []
+    return [
+        f"the model was trained with the reader {reader}, and this run reads its files without one, so the "
+        "samples may differ; pass 'reader' again"
+    ]

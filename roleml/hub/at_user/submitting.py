@@ -14,6 +14,7 @@ from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.options import FEDERATED, form_of
+from roleml.experiments.short_form.stored_model import omitted_reader_warnings
 from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
@@ -78,6 +79,8 @@ class Preparation:
             notes.append(unused_options_note(options))
         for note in filter(None, notes):
             self._say(f"note: {note}")
+        for warning in omitted_reader_warnings(options, draft.file.parent):
+            self._say(f"warning: {warning}")
 
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""

@@ -124,7 +124,7 @@ class FormatDescriber(TermClient):
         if set(self._label_counts) <= set(labels):
             classes = list(labels)
             ignored = plan.data.targets.ignored
-            if ignored in range(len(classes)):  # no class may get its number
+            if ignored is not None and 0 <= ignored < len(classes):  # no class may get its number
                 classes.insert(ignored, str(ignored))
             # with all classes, the model may need another form of batches
             assumed = {name: each for name, each in plan.assumed.items() if name == "ignore_index"}

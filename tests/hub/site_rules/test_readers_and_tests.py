@@ -23,6 +23,7 @@ from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.store import Folder
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
+from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Submission
@@ -256,6 +257,14 @@ def test_only_the_owner_learns_which_file_is_broken(
     assert "index 31" not in told
     if sys.version_info >= (3, 11):  # earlier tracebacks have no notes
         assert "zqpatient31" in next(sites.folder.rglob("errors.log")).read_text()
+
+
+def test_the_submitter_is_warned_of_leaving_out_the_reader_of_a_model(sites: Sites) -> None:
+    draft = draft_of(reader="readers.readmissions", updates="secure-sum", rounds=1)
+    seen = sites.run(replace(draft, sample="north.csv").submission(), trusting())
+    said = []
+    Preparation(draft_of(start_from=seen.folder, test_only=True), said.append).check()
+    assert "was trained with the reader readers.readmissions" in said[-1]
 
 
 def test_an_unsigned_run_cannot_use_the_library_as_a_reader(sites: Sites) -> None:
