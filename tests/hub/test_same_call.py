@@ -26,7 +26,8 @@ from roleml.experiments.short_form.sample_format import format_of_sample
 from roleml.federated import on_sites
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.reader_format import common_format
-from roleml.hub.execution.format_survey import FormatDescriber, labels_in
+from roleml.hub.execution.format_survey import FormatDescriber
+from roleml.library.analytics.labels import labels_in
 from roleml.library.analytics.terms import add_terms
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker

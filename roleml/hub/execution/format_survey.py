@@ -16,21 +16,16 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, ClassVar
 
-import numpy as np
-
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.plan import Plan, SampleFormat
 from roleml.experiments.short_form.sample_format import format_of_sample, require_only_guesses
 from roleml.experiments.short_form.target_scaling import choose_output_scale
+from roleml.library.analytics.labels import LABELS, count_samples_by_label, label_terms, labels_in
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
-from roleml.library.data.data import Data
 from roleml.library.data.schema import Schema
-from roleml.library.floors import floors
 
-#: the labels that a survey can find; the sum has one number for each
-LABELS = [str(number) for number in range(-1, 10_000)]
 _UNLISTED_CLASSES = "the names of the classes stay at this site; list all of them as 'classes'"
 
 
@@ -53,9 +48,7 @@ class FormatDescriber(TermClient):
         return "labels"
 
     def compute_terms(self) -> Terms:
-        """Return 1 for each of the `LABELS` that this site has in at least `min_count` samples, else 0."""
-        frequent = [label for label, count in self._label_counts.items() if count >= floors().min_count]
-        return {"labels": np.isin(LABELS, frequent).astype(np.int64)}
+        return label_terms(self._label_counts)
 
     @Task(expand=True)
     def describe_format(self, _: RoleInstanceID, labels: list[str]) -> dict[str, Any]:
@@ -100,7 +93,8 @@ class FormatDescriber(TermClient):
         if own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None:
             raise ValueError("the mean of the target stays at this site; write 'scale_target: false'")
         if own.classes and not plan.options.classes:
-            lists_tags = own.task == "multilabel" and np.asarray(plan.data.source.labels).dtype == object
+            labels = plan.data.source.labels
+            lists_tags = own.task == "multilabel" and labels is not None and labels.dtype == object
             if lists_tags or not set(own.classes) <= set(LABELS):
                 raise ValueError(_UNLISTED_CLASSES)
         plan.data.indices("train")  # raises if the rule `min_count` leaves too few samples
@@ -112,7 +106,7 @@ class FormatDescriber(TermClient):
         plan = self._own_plan
         if plan.data is None or plan.schema.task != "classification" or plan.options.classes:
             return Counter()
-        return _count_samples_by_label(plan.data)
+        return count_samples_by_label(plan.data)
 
     def _plan_with_classes(self, labels: list[str]) -> Plan:
         """Return the training with the classes that a simulation would find in data with these labels.
@@ -136,21 +130,6 @@ class FormatDescriber(TermClient):
         if not plan.is_raw or not set(self._label_counts) <= set(classes):
             raise ValueError(_UNLISTED_CLASSES)
         return plan.assuming(classes=classes)
-
-
-def _count_samples_by_label(data: Data) -> Counter[str]:
-    """Count the samples that have each class. A mask or a sequence counts once for each class in it."""
-    counts = Counter[str]()
-    for index in data.parts.indices("all"):
-        for number in np.unique(data.targets.y[index]):
-            if number >= 0 and number != data.targets.ignored:
-                counts[data.schema.classes[int(number)]] += 1
-    return counts
-
-
-def labels_in(terms: Terms) -> list[str]:
-    """Return the labels that occur in the terms of one site, or in the sum over all sites."""
-    return [LABELS[position] for position in np.flatnonzero(terms["labels"])]
 
 
 class FormatCollector(TermServer):
