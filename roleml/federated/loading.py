@@ -38,7 +38,8 @@ def load(
         model: your own model, as you passed it to `train`. It is not needed for `mlp`, trees, a single
             estimator of scikit-learn, or a pretrained model by name.
         model_args: those arguments of the model that are Python objects. The others are saved.
-        options: `transforms` of your own; and `delimiter`, `sheet` and the like, if new tables differ.
+        options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
+            differ.
 
     Raises:
         CommandError: there is no such run, or it has no model that predicts.

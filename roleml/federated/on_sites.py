@@ -6,13 +6,14 @@ import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
-from roleml.federated.loading import load
+from roleml.federated.loading import description_in, load
 from roleml.federated.overview import Line, as_table
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.site_summary import data_set_lines, summarise_site_run
@@ -25,6 +26,7 @@ from roleml.hub.common.messages import RunView
 from roleml.hub.common.status_text import state_and_refusals
 from roleml.library.models.files import load_params, model_file
 from roleml.library.prediction.predictor import Predictor
+from roleml.library.prediction.saved import needs_model
 from roleml.library.script_clients.roles import Weights
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import PAGE, PREDICTOR
@@ -72,6 +74,7 @@ class HubCall:
             if submission is None:
                 assert preparation.first_run is not None
                 raise _error_of(preparation.first_run)
+            preparation.note_min_count(client)
             number = client.submit(submission)
             if number is None:
                 raise MsgConnectionError(
@@ -84,6 +87,8 @@ class HubCall:
     def attach(self, number: int, options: Mapping[str, Any]) -> Result:
         """Return the result of a submitted run when it has ended. `options` have the user's own model."""
         with connect(self.hub) as client:
+            with suppress(MsgConnectionError):  # `watch` waits for the hub
+                client.view(number)  # raises if there is no such run
             run = self._watch_and_fetch(client, number, options)
         return self._result_of(run, options)
 
@@ -153,7 +158,7 @@ class HubCall:
 
 def _code_arguments(options: Mapping[str, Any]) -> Iterator[str]:
     """Yield the arguments that give `attach` the user's code, such as `UNet` and `loss=dice`."""
-    for name in ("model", "loss", "evaluate", "transforms"):
+    for name in ("model", "reader", "loss", "evaluate", "transforms"):
         value = with_objects(options.get(name))
         if value is None:
             continue
@@ -164,6 +169,8 @@ def _code_arguments(options: Mapping[str, Any]) -> Iterator[str]:
 def _error_of(view: RunView, *advice: str) -> Exception:
     """Build the error for a run that has failed, or was refused or stopped, with each site's reason."""
     state, *refusals = state_and_refusals(view)
+    if any("the run is not signed" in each for each in refusals):
+        refusals.append("to sign it, add sign=KEY_FILE; 'roleml key NAME' makes that file")
     text = "\n  ".join(map(printable, [f"run {view.number} {state}", *refusals, *advice]))
     if view.state == "failed":
         return HandlerError(text)
@@ -177,7 +184,9 @@ def _load_model(run: Run, options: Mapping[str, Any]) -> Predictor:
         load_params(weights, model_file(run.folder))
         return Predictor(weights, None)
     code = {
-        name: with_objects(options[name]) for name in ("model", "model_args", "transforms") if name in options
+        name: with_objects(options[name])
+        for name in ("model", "model_args", "transforms", "reader")
+        if name in options
     }
     return load(run.folder, **code)
 
@@ -186,6 +195,9 @@ def _next_step_lines(run: Run) -> Iterator[Line]:
     """Yield the summary lines with a downloaded run's report and model, and how to train it further."""
     folder = os.path.relpath(run.folder)
     yield "report", os.path.join(folder, PAGE)
+    if (run.folder / PREDICTOR).exists():
+        model = ", model" if needs_model(description_in(run.folder)) else ""
+        yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
     for file in run.folder.glob("model.*"):
         yield "model", os.path.join(folder, file.name)
         if file.suffix != ".json" and not value_at(run.details, OPTIONS, "epsilon"):

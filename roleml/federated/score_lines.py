@@ -66,6 +66,9 @@ def baseline_lines(result: Mapping[str, Any], prefix: str, classes: Sequence[str
     if isinstance(confusion[0][0], list):  # each sample has several labels
         accuracy = format_number(tables.sum(axis=2).max(axis=1).sum() / tables.sum())
         yield "baseline", f"accuracy {accuracy} by always predicting the most common value of each label"
+        if len(tables) == 1 and f"{prefix}f1" in result:
+            share = tables[0, 1].sum() / tables.sum()
+            yield "", f"f1 {format_number(2 * share / (1 + share))} by always predicting that it is present"
         return
     counts = tables[:, 1].sum(axis=1)
     names = [*classes, *map(str, range(len(classes), len(counts)))]  # a model may have further outputs

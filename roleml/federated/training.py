@@ -149,6 +149,7 @@ def attach(
     model: Any = None,
     *,
     hub: FilePath,
+    reader: Any = None,
     loss: Any = None,
     evaluate: Any = None,
     transforms: Any = None,
@@ -161,6 +162,7 @@ def attach(
         number: the number of the run at the hub.
         model: your own model, as you passed it to `train`. See `load` for the models that need none.
         hub: your invitation to the hub, or its broker's URL.
+        reader: your own reader, with which the result predicts for a path.
         loss: your own loss, if the training had one. A later test of the result uses it.
         evaluate: your own function for testing, likewise.
         transforms: your own transforms, if the training had any.
@@ -172,7 +174,9 @@ def attach(
         HandlerError: the run has failed.
         MissingCodeError: the run needs `model` or `transforms`. It is downloaded all the same.
     """
-    code = without_empty({"model": model, "loss": loss, "evaluate": evaluate, "transforms": transforms})
+    code = without_empty(
+        {"model": model, "reader": reader, "loss": loss, "evaluate": evaluate, "transforms": transforms}
+    )
     return _hub_call(hub, output, quiet).attach(number, code)
 
 

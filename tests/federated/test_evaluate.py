@@ -131,6 +131,21 @@ def test_a_test_without_the_reader_of_the_training_warns(paths: list[str], capsy
         assert ("was trained with the reader" in capsys.readouterr().out) == warns
 
 
+def test_a_prediction_reads_a_path_with_the_reader_and_takes_other_samples_as_they_are(
+    paths: list[str],
+) -> None:
+    trained = federated.train("mlp", paths, reader=arrays, rounds=1, quiet=True)
+    x, _ = arrays("a")
+    expected = federated.load(trained).predict_proba(x)
+    for predictor in (trained, federated.load(trained, reader=arrays)):
+        for samples in (x, "a"):
+            assert predictor.predict_proba(samples) == pytest.approx(expected)
+    with pytest.raises(ValueError, match="was trained with the reader"):
+        federated.load(trained).predict("a")
+    with pytest.raises(ValueError, match="one at a time"):
+        trained.predict(paths)
+
+
 def test_a_pair_from_a_reader_is_for_training_and_testing(paths: list[str]) -> None:
     assert read("a", reader=two_parts).size("test") == 7
     assert read({"north": "a", "south": "b"}, reader=two_parts).size("test", "south") == 7

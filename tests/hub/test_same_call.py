@@ -166,7 +166,7 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
         with pytest.raises(KeyboardInterrupt):
             federated.train(model, "scans", start_from=real, **options, **at_hub(world))
     number = max(run.number for run in world.client().overview().runs)
-    assert f"federated.attach({number}, model, loss=loss, hub=URL)" in capsys.readouterr().err
+    assert f"federated.attach({number}, model, reader=read, loss=loss, hub=URL)" in capsys.readouterr().err
     continued = federated.attach(number, model, loss=options["loss"], hub=world.urls["alice"])
     assert_same_weights(real, federated.train(model, paths, **options))
     assert_same_weights(continued, federated.train(model, paths, start_from=real, **options))
@@ -189,7 +189,9 @@ def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any)
     real = federated.train(mine.unet, "scans", updates="int8", **options, **at_hub(world))
     assert_same_weights(simulated, real)
     assert real.result["test_loss"] == pytest.approx(simulated.result["test_loss"], rel=1e-5)
-    with pytest.raises(CommandError, match=r"(?s)refused.*the run is not signed"):
+    for samples in (paths[0], mine.read(paths[0])):
+        torch.testing.assert_close(real.scores(samples), simulated.scores(paths[0]), rtol=1e-4, atol=1e-5)
+    with pytest.raises(CommandError, match=r"(?s)refused.*the run is not signed.*add sign="):
         federated.train(mine.unet, "scans", **options, hub=world.urls["alice"])
 
 

@@ -136,7 +136,10 @@ def run_key(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.signatures import public_key
 
     print(f"trusts: {{{arguments.user}: '{public_key(arguments.folder, arguments.user)}'}}")
-    say(f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others")
+    say(
+        f"the private key is {arguments.folder / arguments.user}.key; give only the line above to others",
+        "it belongs into hub.yaml, and into the invitation of each site that trusts all your code",
+    )
     return 0
 
 

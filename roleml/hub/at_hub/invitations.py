@@ -33,6 +33,8 @@ _OF_DEVICE = f"""\
 #   roleml join {{name}}{SUFFIX} --data PATH
 #
 # This file has the rules of your site. You may change them at any time, without a restart.
+# To run the code of users, add the line that their 'roleml key' prints, or 'ask_to_trust: true'.
+# Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
 """
 _OF_USER = f"""\
 # The invitation of the user {{name}}. {_SECRET}

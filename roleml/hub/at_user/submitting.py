@@ -97,6 +97,24 @@ class Preparation:
             return None
         return self._draft.with_options(schema=schema).submission()
 
+    def note_min_count(self, client: HubClient) -> None:
+        """Say if the rule `min_count` of some sites may give a training other weights than its simulation."""
+        draft = self._draft
+        if uses_columns(draft.config) or draft.options.get("test_only"):
+            return
+        names = [site.name for site in _matching_sites(client, draft) if site.min_count > 1]
+        if not names:
+            return
+        effects = ["it leaves out rare classes, and too small a part for validation or testing"]
+        if not draft.options.get("drop_last"):
+            effects.append(
+                "it joins a small last batch to the one before; with drop_last=True, there is none"
+            )
+        self._say(
+            f"note: the rule 'min_count' of {abbreviate_names(names)} can change a simulated result",
+            *effects,
+        )
+
     def _warn_of_obstacles(self, sites: list[DeviceView]) -> None:
         """Before a study or survey, name the sites' rules that the training after it would break."""
         obstacles = expected_obstacles(self._draft, sites)

@@ -27,6 +27,8 @@ class Use:
     #: the SHA-256 of the submission, if its code may only run after the owner has trusted this very one
     code_digest: str = ""
     model: str = ""
+    #: the submitter's class or function that gets the path of the data
+    reader: str = ""
     #: the number of rounds in the configuration. The hub runs the server, and so could ask for more
     rounds: int | None = None
     #: the submitter's own words
@@ -62,6 +64,7 @@ class Use:
             ("code", code),
             ("digest", self.code_digest),
             ("data", ", ".join(self.data) or "none"),
+            ("reader", self.reader),
             ("columns", "all that the rules allow" if self.columns is None else ", ".join(self.columns)),
             ("protection", "; ".join(self.protection) or "none"),
             ("epsilon", "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"),

@@ -21,7 +21,12 @@ def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -
     for role in roles:
         if is_instance_by_name(role, "roleml.library.testing.roles", "ModelTester"):  # which needs NumPy
             tester: Any = role
-            tester.on_scores = partial(_write_scores, site_folder / "scores" / f"run-{run.number}.json")
+            tester.on_scores = partial(_write_scores, scores_file(site_folder, run.number))
+
+
+def scores_file(site_folder: Path, number: int) -> Path:
+    """Return the path of a site's own scores in the test with this number."""
+    return site_folder / "scores" / f"run-{number}.json"
 
 
 def _write_scores(file: Path, scores: Mapping[str, Any]) -> None:

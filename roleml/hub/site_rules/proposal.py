@@ -90,6 +90,7 @@ class Proposal:
                 epsilon = self.noise.epsilon
         if settings.least_rows > 1:
             protection.append(f"min_count {settings.least_rows}")
+        readers = [str(each["reader"]) for each in readings_in(self.own) if each.get("reader")]
         return Use(
             roles=list(dict.fromkeys(map(class_of, self.own))),
             data=data_at(self.own, settings.data),
@@ -98,6 +99,7 @@ class Proposal:
             epsilon=epsilon,
             signed=self.signed,
             model=", ".join(dict.fromkeys(filter(None, map(_model_name, self.own)))),
+            reader=", ".join(dict.fromkeys(readers)),
             rounds=self._configured_rounds(),
         )
 

@@ -40,6 +40,19 @@ class ErrorLog:
         sys.stderr.write(f"{note}\n")  # a logger would send it
 
 
+def first_error_in(log: Path) -> str:
+    """Return the uncensored message and notes of the first exception in an `ErrorLog`, in one line."""
+    try:
+        with log.open(encoding="utf-8", errors="replace") as file:
+            beginning = file.read(1 << 16)
+    except OSError:
+        return ""
+    after_frames = re.search(r"^  .*\n((?:\S.*\n){1,3})", beginning, re.MULTILINE)
+    if after_frames is None:
+        return ""
+    return "; ".join(line[:300] for line in after_frames[1].splitlines())
+
+
 class SubmittedCode:
     """The `files` of a submission by their names, and the folder into which a site has unpacked them."""
 

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
+from roleml.hub.execution.own_scores import scores_file
 from roleml.hub.site_rules.proposal import is_class
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
+from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 
@@ -22,6 +25,8 @@ _WORK = {
     "statistics-client": "sends counts, sums and category names of the table's columns",
     "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
 }
+#: the labels of the lines that say how a run has ended
+_OUTCOME = ("reason", "first error", "tracebacks", "own scores")
 
 
 def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
@@ -39,10 +44,17 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         lines += [("submitter", f"{run.owner} {evidence}"), ("does", "; ".join(work)), *run.use.lines()]
         lines.append(("files", str(record.files_of(run))))
     if run.is_open:
-        lines.append(("attention", _compare_sites(run, record.runs())))
+        lines.append(
+            ("attention", _compare_sites(run, record.runs()) or _earlier_failure(run, record.runs()))
+        )
+        if run.needs_trust:
+            lines.append(("known code", _earlier_trust(record, run)))
     lines += [("trusted by", run.trusted_by), ("approved by", run.approved_by), ("reason", run.reason)]
     if run.began and record.error_log_of(run).exists():
+        lines.append(("first error", first_error_in(record.error_log_of(run))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
+    if run.began and scores_file(record.folder, run.number).exists():
+        lines.append(("own scores", str(scores_file(record.folder, run.number))))
     return [(label, text) for label, text in lines if text]
 
 
@@ -59,8 +71,7 @@ def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
     for other in reversed(all_runs):
         if other.use is None or other.use.other_sites is None or not (other.began or other.is_open):
             continue
-        shares_data = {*use.data, *use.data.values()} & {*other.use.data, *other.use.data.values()}
-        if shares_data and other.id != run.id and set(other.use.other_sites) != sites:
+        if _share_data(run, other) and other.id != run.id and set(other.use.other_sites) != sites:
             differing[other.id] = set(other.use.other_sites)
     if not differing:
         return ""
@@ -73,15 +84,51 @@ def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
     )
 
 
+def _earlier_failure(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
+    """Return a warning if this site has failed in another run on the same data, or else an empty text."""
+    for other in reversed(all_runs):
+        if other.id != run.id and other.state == "failed" and _share_data(run, other):
+            return (
+                f"run {other.id} on the same data may have finished without this site, which failed in it. "
+                "The difference of two results can reveal a site"
+            )
+    return ""
+
+
+def _share_data(one: SiteRun, other: SiteRun) -> bool:
+    """Return True if two runs use a data set with the same name or path."""
+    if one.use is None or other.use is None:
+        return False
+    return bool({*one.use.data, *one.use.data.values()} & {*other.use.data, *other.use.data.values()})
+
+
+def _earlier_trust(record: SiteRecord, run: SiteRun) -> str:
+    """Return a remark if the owner has trusted a run with the same source files, or else an empty text."""
+
+    def sources_of(each: SiteRun) -> dict[Path, bytes]:
+        folder = record.files_of(each) / "code"
+        return {file.relative_to(folder): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+    own = sources_of(run)
+    for other in reversed(record.runs()):
+        if own and other.trusted_by and other.id != run.id and sources_of(other) == own:
+            return f"you trusted these modules in run {other.id}; read config.yaml, which can run code too"
+    return ""
+
+
 def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:
-    """Return a row for each run, with its details below it."""
+    """Return a row for each run, with its details. While a run waits, ended ones only have their outcome."""
     if not runs:
         return [f"no run has been offered to the device in {record.folder} yet"]
     rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
     head, *rest = align_columns(["ID WHO NAME STATE SINCE UNTIL SENT EPSILON".split(), *rows])
     lines = [head]
+    one_waits = any(run.state == "waiting" for run in runs)
     for run, row in zip(runs, rest, strict=True):
-        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in run_details(record, run))]
+        details = run_details(record, run)
+        if one_waits and not run.is_open:
+            details = [(label, text) for label, text in details if label in _OUTCOME]
+        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
     return lines
 
 

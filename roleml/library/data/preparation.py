@@ -14,7 +14,7 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.data.loading import BatchTransform
 from roleml.library.data.options import DataOptions
-from roleml.library.data.reader_choice import open_source
+from roleml.library.data.reader_choice import open_source, read_for_prediction
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, Source
 from roleml.library.data.strings import some
@@ -22,6 +22,7 @@ from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.survey import Style
+from roleml.shared.importing import as_definition
 
 logger = logging.getLogger("roleml.data")
 
@@ -38,6 +39,27 @@ class Preparation:
     of_files: bool = False
     #: how the columns of a table were written. They are not in the schema, since each device has its own.
     styles: Mapping[str, Style] = field(default_factory=dict)
+    #: the name of the training's `reader` in a stored run. It is never imported
+    stored_reader: str = ""
+
+    def apply_reader(self, samples: Any) -> Any:
+        """Return the result of the training's `reader` for a path, and any other samples as they are.
+
+        Raises:
+            ValueError: the samples are several paths, or the user has not passed the reader again.
+        """
+        if self.options.reader is None and not self.stored_reader:
+            return samples
+        if isinstance(samples, list | tuple) and samples and all(map(_is_existing_path, samples)):
+            raise ValueError("the model's 'reader' takes one path; pass the paths one at a time")
+        if not isinstance(samples, str | os.PathLike):
+            return samples
+        if self.options.reader is None:
+            raise ValueError(
+                f"the model was trained with the reader {self.stored_reader}; to read a path, pass that "
+                "again, as in federated.load(..., reader=...)"
+            )
+        return read_for_prediction(as_definition(self.options.reader), samples)
 
     def encoder(self, source: Source) -> Callable[[Array], Array]:
         """Return a function that reads samples of `source` by their indices, before any transforms.
@@ -67,10 +89,11 @@ class Preparation:
         options = replace(
             self.options, schema=schema, target=False, by=None, test=0, validation=0, types=None
         )
-        options = replace(options, group=None, time_column=None)
+        options = replace(options, group=None, time_column=None, reader=None)
         transform = BatchTransform(self.schema, "test", options)
         if isinstance(samples, Iterator):
             samples = list(samples)
+        samples = self.apply_reader(samples)
         if self.of_files:
             from roleml.library.data.pixels import images_for_prediction  # needs Pillow
 
@@ -149,6 +172,10 @@ class Preparation:
     def _shape_text(self) -> str:
         """The expected input shape for error messages, such as "(samples, 3, 32, 32)"."""
         return f"({', '.join(['samples', *map(str, self.schema.shape)])})"
+
+
+def _is_existing_path(value: Any) -> bool:
+    return isinstance(value, str | os.PathLike) and os.path.exists(value)
 
 
 def _slices(samples: Any, size: int | None) -> Iterator[Any]:

@@ -108,6 +108,14 @@ def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
         )
 
 
+def read_for_prediction(reader: Any, path: str | os.PathLike[str]) -> Any:
+    """Return the samples that a user's reader finds at a path. Raise ValueError if it splits them."""
+    first, *others = _read_with(reader, Piece(path))
+    if others:
+        raise option_error("reader", "returns several parts; call it yourself, and pass one of them")
+    return first.content
+
+
 def _call_reader(reader: Any, path: Path) -> Any:
     """Return `reader(path)`. Its random numbers, as for `random_split`, are the same on each machine."""
     if not path.exists():

@@ -125,6 +125,7 @@ class Predictor:
         preparation = self._preparation()
         options = preparation.options
         if options.raw:
+            samples = preparation.apply_reader(samples)
             yield from new_batches(samples, options.columns or [0], options.batch_size, self._check_order)
             return
         blocks = (x for x in preparation.blocks(samples, options.batch_size) if len(x))

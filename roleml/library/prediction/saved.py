@@ -101,6 +101,7 @@ def predictor_description(
     if given.get("schema"):
         schema, side = Schema.of(given["schema"]), given.get("size", DataOptions.size)
         of_files = len(schema.shape) == 3 and (bool(given.get("transforms")) or schema.shape[1] == side)
+        of_files = of_files and not given.get("reader")
     elif read:
         preparation = read_configured(given).preparation
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
@@ -131,7 +132,8 @@ def model_fingerprint(
 def _preparation(description: Mapping[str, Any], options: Mapping[str, Any]) -> Preparation:
     styles = description.get("styles", {})
     reading = DataOptions(**(stored_data_options(description["options"]) | dict(options)))
-    return Preparation(Schema.of(description["schema"]), reading, description["of_files"], styles)
+    reader = str(value_at(description, "short_form", "federated", "reader") or "")
+    return Preparation(Schema.of(description["schema"]), reading, description["of_files"], styles, reader)
 
 
 def _takes_whole_numbers(description: Mapping[str, Any]) -> bool:
@@ -207,7 +209,7 @@ def predictor_of(
     """
     if description.get("format") != FORMAT:
         raise ValueError(f"the run in {folder} is of another version of RoleML")
-    for name in options.keys() - set(NEW_DATA):
+    for name in options.keys() - {*NEW_DATA, "reader"}:
         raise TypeError(f"new samples have no option {name!r}{did_you_mean(name, NEW_DATA)}")
     if model is None and (needed := needs_model(description)):
         raise MissingCodeError("model", needed)

@@ -139,6 +139,29 @@ def test_code_runs_only_after_both_trust_and_approval_and_only_that_code(approve
     assert not site.begins("1")
 
 
+def test_the_owner_reads_how_a_repeated_run_relates_to_the_failed_one(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    site = Site(ask_to_trust=True)
+    site.offer(WITH_READER, signed=True)
+    site.record.trust(site.record.find("1").use.code_digest)
+    site.record.approve("1")
+    assert site.begins("1")
+    site.record.count(site.runs["1"], 0, "OSError")
+    site.offer(WITH_READER, signed=True)
+    del site.runs["1"]
+    site.check_in()
+    main(["runs", "north"])
+    shown = re.sub(" +", " ", capsys.readouterr().out)
+    for text in (
+        "reason OSError",
+        "reader owners_reader.read",
+        "these modules in run 1",
+        "run 1 on the same data",
+    ):
+        assert shown.count(text) == 1, text
+
+
 def test_no_trust_is_offered_without_the_rule_a_signature_or_against_a_known_key() -> None:
     assert "no key of alice" in Site(approve=True).offer(WITH_READER, signed=True)
     assert "not signed" in Site(ask_to_trust=True, signed_only=True).offer(network_run())

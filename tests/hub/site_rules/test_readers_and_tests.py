@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -24,11 +25,12 @@ from roleml.hub.at_hub.store import Folder
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
 from roleml.hub.at_user.submitting import Preparation
-from roleml.hub.common.messages import Assignment
+from roleml.hub.common.messages import Assignment, DeviceView, Overview
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.policy import Allowed, refusal_reason
 from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.library.data import read
 from roleml.library.data.loading import _join_small_batches
 from roleml.library.models.sent_weights import WEIGHTS_FOLDER, WithSentWeights
@@ -256,7 +258,7 @@ def test_only_the_owner_learns_which_file_is_broken(
     assert "zq" not in told
     assert "index 31" not in told
     if sys.version_info >= (3, 11):  # earlier tracebacks have no notes
-        assert "zqpatient31" in next(sites.folder.rglob("errors.log")).read_text()
+        assert "zqpatient31" in first_error_in(next(sites.folder.rglob("errors.log")))
 
 
 def test_the_submitter_is_warned_of_leaving_out_the_reader_of_a_model(sites: Sites) -> None:
@@ -265,6 +267,30 @@ def test_the_submitter_is_warned_of_leaving_out_the_reader_of_a_model(sites: Sit
     said = []
     Preparation(draft_of(start_from=seen.folder, test_only=True), said.append).check()
     assert "was trained with the reader readers.readmissions" in said[-1]
+
+
+def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: Sites) -> None:
+    options = {
+        "reader": "readers.readmissions",
+        "updates": "secure-sum",
+        "rounds": 1,
+        "batch_size": 7,
+        "test": 0,
+        "validation": 0,
+    }
+    said = []
+    client = Mock(overview=lambda: Overview("alice", [], [DeviceView("north", "free", min_count=5)]))
+    Preparation(draft_of(**options), lambda *lines: said.extend(lines)).note_min_count(client)
+    assert "'min_count' of north" in said[0]
+    assert "drop_last=True" in said[-1]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("ROLEML_KEYS")
+        simulated = federated.train("mlp", ["north.csv", "south.csv"], drop_last=True, quiet=True, **options)
+    seen = sites.run(
+        replace(draft_of(drop_last=True, **options), sample="north.csv").submission(), trusting()
+    )
+    ages = np.array([[0.5], [1.5]])
+    assert federated.load(seen.folder).scores(ages) == pytest.approx(simulated.scores(ages), abs=1e-5)
 
 
 def test_an_unsigned_run_cannot_use_the_library_as_a_reader(sites: Sites) -> None:
