@@ -88,6 +88,19 @@ def test_a_peer_averages_once_if_a_restarted_observer_asks_while_it_waits_for_it
     assert weights(train("gossip", devices, checkpoints=True)) == weights(train("gossip"))
 
 
+def test_a_peer_that_restarts_between_meeting_its_two_neighbours_still_averages(train):
+    # client1 gets the model of client2 after 100 s, restarts, and gets that of client4 after 2000 s
+    devices = {
+        "client1": {"running": [[0, 1500], [1600, None]]},
+        "client2": {"running": [[0, 1000], [3000, 4000], [9000, None]]},
+        "client3": {"seconds": {"train2": 100}},
+        "client4": {"running": [[0, 10], [2000, 2500], [5000, 6000], [9000, None]]},
+    }
+    outcome = train("gossip", devices, checkpoints=True)
+    assert next(row["seconds"] for row in outcome.metrics if "bytes" in row) == 2000
+    assert weights(outcome) == weights(train("gossip"))
+
+
 def test_an_observer_that_crashes_after_the_last_round_still_writes_the_own_models(train):
     devices = {"observer": {"seconds": {"run": 100}, "running": [[0, 50], [60, None]]}}
     assert weights(train("local", devices, checkpoints=True)) == weights(train("local"))

@@ -155,7 +155,7 @@ class Peer(Role):
             messages = dict.fromkeys(neighbours, Message({"number": number}, {}))
             answers = self.pool.ask("send-offer", messages, timeout_s=deadline_s, waits=waits)
             return {answer.client: answer.value for answer in answers if answer.value is not None}
-        # Offers are kept between the attempts, since all neighbours may never be online at the same time.
+        # Offers outlast an attempt and a restart, since all neighbours may never be online at the same time.
         received_in, received = self._received
         if received_in == number:
             offers = dict(received)
@@ -256,11 +256,12 @@ class Peer(Role):
 
     def state_dict(self) -> dict[str, Any]:
         own = {"params": self.params, "run": self.run, "offer": self.offer, "mixed": self.mixed}
-        return {**own, "steps": self.steps.state_dict()}
+        return {**own, "received": self._received, "steps": self.steps.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.params, self.run, self.offer = (state_dict[name] for name in ("params", "run", "offer"))
         self.mixed = state_dict["mixed"]
+        self._received = state_dict.get("received", (-1, {}))
         self.steps.load_state_dict(state_dict["steps"])
 
 
