@@ -14,6 +14,7 @@ from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.options import FEDERATED, form_of
+from roleml.experiments.short_form.stored_model import omitted_reader_warnings
 from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
@@ -78,6 +79,8 @@ class Preparation:
             notes.append(unused_options_note(options))
         for note in filter(None, notes):
             self._say(f"note: {note}")
+        for warning in omitted_reader_warnings(options, draft.file.parent):
+            self._say(f"warning: {warning}")
 
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
@@ -93,6 +96,24 @@ class Preparation:
             )
             return None
         return self._draft.with_options(schema=schema).submission()
+
+    def note_min_count(self, client: HubClient) -> None:
+        """Say if the rule `min_count` of some sites may give a training other weights than its simulation."""
+        draft = self._draft
+        if uses_columns(draft.config) or draft.options.get("test_only"):
+            return
+        names = [site.name for site in _matching_sites(client, draft) if site.min_count > 1]
+        if not names:
+            return
+        effects = ["it leaves out rare classes, and too small a part for validation or testing"]
+        if not draft.options.get("drop_last"):
+            effects.append(
+                "it joins a small last batch to the one before; with drop_last=True, there is none"
+            )
+        self._say(
+            f"note: the rule 'min_count' of {abbreviate_names(names)} can change a simulated result",
+            *effects,
+        )
 
     def _warn_of_obstacles(self, sites: list[DeviceView]) -> None:
         """Before a study or survey, name the sites' rules that the training after it would break."""
