@@ -6,24 +6,15 @@ import logging
 import os
 import sys
 from collections.abc import Iterator, Mapping
-<<<<<<< HEAD
-from dataclasses import dataclass, field
-=======
 from contextlib import suppress
-from dataclasses import dataclass
->>>>>>> w-next
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
-<<<<<<< HEAD
-from roleml.federated.loading import load
-from roleml.federated.overview import as_table
-=======
 from roleml.federated.loading import description_in, load
-from roleml.federated.overview import Line, as_table
->>>>>>> w-next
+from roleml.federated.overview import as_table
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.site_summary import data_set_lines, summarise_site_run
 from roleml.hub.at_user.client import HubClient, connect

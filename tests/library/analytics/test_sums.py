@@ -33,7 +33,7 @@ def test_moments_add_up_without_losing_digits_to_a_large_mean() -> None:
 
 
 @pytest.mark.parametrize(("row", "nbytes"), [([0] * 7 + [2**31 - 1], 5), ([0] * 8 + [2**31], 10), ([0], 1)])
-def test_a_packed_row_has_a_bit_for_a_zero_and_the_shortest_integers(row: list[int]) -> None:
+def test_a_packed_row_has_a_bit_for_a_zero_and_the_shortest_integers(row: list[int], nbytes: int) -> None:
     packed = pack(np.array(row))
     assert (unpack(packed, len(row)).tolist(), sum(each.nbytes for each in packed)) == (row, nbytes)
 
@@ -152,9 +152,7 @@ def test_too_few_clients_end_the_work_with_the_reason(host: Any, at_least: Any) 
 
 
 @pytest.mark.parametrize(("at_least", "found"), [(1, 1), (2, 11)])
-def test_a_server_that_waits_accepts_a_sum_of_enough_clients(
-    host: Any, at_least: int, found: int, nbytes: int
-) -> None:
+def test_a_server_that_waits_accepts_a_sum_of_enough_clients(host: Any, at_least: int, found: int) -> None:
     server, _ = serving(host, 1, at_least=at_least)
     server.waits = True
     with server.running():
