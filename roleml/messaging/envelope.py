@@ -12,6 +12,7 @@ from roleml.messaging.exceptions import (
     InvocationRefusedError,
     MessagingError,
 )
+from roleml.shared.accounting.notes import Note
 
 #: ``(actor, endpoint)``; core puts role names in the place of endpoints
 Address = tuple[str, str]
@@ -40,6 +41,8 @@ class Answer(Enum):
     FAILURE = "failure"
     #: the task has not begun, but is stored for a simulated device
     STORED = "stored"
+    #: a measurement has not reached a simulated device, which is offline for long
+    OFFLINE = "offline"
 
 
 class Envelope(NamedTuple):
@@ -49,6 +52,7 @@ class Envelope(NamedTuple):
     answer. ``sequence`` counts the messages of one event channel, from 1. ``seal`` is the signature of a
     message that needs one. ``trace`` is the ``traceparent`` of W3C Trace Context, if calls are traced.
     ``key`` is the caller's name for a task: tasks with the same caller, target, channel and key are one.
+    ``note`` is for accounting.
     """
 
     kind: Kind
@@ -61,6 +65,7 @@ class Envelope(NamedTuple):
     seal: str = ""
     trace: str = ""
     key: str = ""
+    note: Note | None = None
 
     @property
     def where(self) -> str:

@@ -70,6 +70,9 @@ _ROLEML_FILES = (
     "record.csv",
     "logs.jsonl",
     "gaps.txt",
+    "account.json",
+    "calls.jsonl",
+    "trace.json",
     "tensorboard",
 )
 _LONGEST_NAME_BYTES = 120

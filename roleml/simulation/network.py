@@ -12,19 +12,31 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
 from roleml.simulation.devices import Device
 from roleml.simulation.outages import VisibleOutages
 from roleml.simulation.timeline import Timeline
+
+#: the number of outages within one transfer that keep their places; further ones are added up
+_MOST_OUTAGES = 3
+#: A task that measures passes through an outage that ends within this time. Otherwise, it fails at once.
+SHORT_OUTAGE_S = 600.0
+_ANSWERS = (Kind.ACCEPTED, Kind.RESULT)
 
 
 class _Pipe:
     """One direction of a connection. Messages keep their order, and each has its own delay.
 
     A message occupies the pipe for its size divided by the rate. The latency is added to that, and does not
-    occupy the pipe.
+    occupy the pipe. A measurement takes no time, even during an outage. It only waits for earlier requests
+    and events between the same two roles, whose order is promised.
     """
 
-    def __init__(self, device: Device, rate: float, timeline: Timeline, purpose: str) -> None:
+    def __init__(
+        self, device: Device, rate: float, timeline: Timeline, purpose: str, actor: str = ""
+    ) -> None:
+        self._actor = actor
+        self._phase = UPLOADING if purpose == "up" else DOWNLOADING
         self._device = device
         self._rate = rate
         self._timeline = timeline
@@ -32,6 +44,9 @@ class _Pipe:
         self._lock = threading.Lock()
         self._letting_out = threading.RLock()  # held while a message leaves, to keep the order
         self._waiting: deque[Callable[[], None]] = deque()
+        self._measurements: dict[Callable[[], None], None] = {}
+        #: the time at which each request and event in the pipe is due, by source and target, and then by id
+        self._ordered: dict[tuple[Address, Address], dict[str, float]] = {}
         self._free_s = 0.0
         self._last_s = 0.0
         self._broken = False
@@ -43,6 +58,74 @@ class _Pipe:
             self._waiting.append(out)
             self._timeline.at(self._due_s(nbytes) if self._timeline.runs else 0.0, self._let_out)
 
+    def push_message(
+        self, envelopes: Sequence[Envelope], nbytes: int, out: Callable[[list[Envelope]], None]
+    ) -> None:
+        """Work like `push`. `out` gets the envelopes, whose notes then have the time in this pipe."""
+        if not (envelopes and self._timeline.runs):
+            self.push(nbytes, partial(out, list(envelopes)))
+            return
+        note = envelopes[0].note
+        with self._lock:
+            if self._broken:
+                return
+            now_s = self._timeline.now_s
+            if note is not None and note.purpose == MEASUREMENT:
+                for envelope in envelopes:
+                    self._push_measurement(envelope, now_s, partial(out, [envelope]))
+                return
+            due_s = self._due_s(0 if note and note.purpose else nbytes)
+            for envelope in envelopes:
+                self._keep_order(envelope, now_s, due_s)
+            if note is not None and now_s < due_s < math.inf:
+                steps = self._steps(now_s, due_s, envelopes[0].channel)
+                envelopes = [_with_transfer(envelope, steps) for envelope in envelopes]
+            self._waiting.append(partial(out, list(envelopes)))
+            self._timeline.at(due_s, self._let_out)
+
+    def _keep_order(self, envelope: Envelope, now_s: float, due_s: float) -> None:
+        """Remember when a request or event is due. Forget a task that is cancelled, and what has left."""
+        if envelope.kind in _ANSWERS or envelope.kind is Kind.CONTROL:
+            return
+        due = self._ordered.setdefault((envelope.source, envelope.target), {})
+        name = envelope.id or envelope.channel
+        due.pop(name, None)
+        while due and next(iter(due.values())) < now_s:
+            del due[next(iter(due))]
+        if envelope.kind is not Kind.CANCEL:
+            due[name] = due_s
+
+    def _push_measurement(self, envelope: Envelope, now_s: float, out: Callable[[], None]) -> None:
+        due_s = now_s
+        if envelope.kind not in _ANSWERS:
+            earlier = self._ordered.get((envelope.source, envelope.target), {})
+            due_s = max([now_s, *earlier.values()])
+            self._keep_order(envelope, now_s, due_s)
+        self._measurements[out] = None
+        self._timeline.at(due_s, partial(self._let_measurement_out, out))
+
+    def _let_measurement_out(self, out: Callable[[], None]) -> None:
+        with self._letting_out:
+            try:
+                del self._measurements[out]
+            except KeyError:  # flushed before it was due, or dropped
+                return
+            out()
+
+    def _steps(self, begin_s: float, end_s: float, channel: str) -> Steps:
+        """Divide a message's time in this pipe into the device's outages, and the transfer between them."""
+        seconds: list[float] = []  # alternately online and offline
+        for down_s, up_s in self._device.online.outages(begin_s, end_s):
+            seconds += [down_s - begin_s, up_s - down_s]
+            begin_s = up_s
+        seconds.append(end_s - begin_s)
+        rest = seconds[2 * _MOST_OUTAGES :]
+        seconds[2 * _MOST_OUTAGES :] = [sum(rest[::2]), sum(rest[1::2])]
+        phases = (self._phase, OFFLINE)
+        return tuple(
+            Step(self._actor, phases[i % 2], each, channel) for i, each in enumerate(seconds) if each > 0
+        )
+
     def _due_s(self, nbytes: int) -> float:
         device = self._device
         begin_s = max(self._timeline.now_s, self._free_s)
@@ -50,6 +133,11 @@ class _Pipe:
         due_s = self._free_s + device.latency_s + self._draws.uniform(0, device.jitter_s)
         self._last_s = max(self._last_s, due_s)
         return self._last_s
+
+    def is_offline_for_long(self) -> bool:
+        """Return true if the device will not be online within `SHORT_OUTAGE_S`."""
+        now_s = self._timeline.now_s
+        return self._timeline.runs and self._device.online.next_online(now_s) > now_s + SHORT_OUTAGE_S
 
     def may_pause(self) -> bool:
         """Return true if the device is offline, or will be."""
@@ -64,12 +152,15 @@ class _Pipe:
         with self._lock:
             self._broken = True
             self._waiting.clear()
+            self._measurements.clear()
 
     def flush(self) -> None:
         """Let all messages out immediately."""
         with self._letting_out:
             while self._waiting:
                 self._let_out()
+            for out in list(self._measurements):
+                self._let_measurement_out(out)
 
     def _let_out(self) -> None:
         with self._letting_out:
@@ -78,6 +169,12 @@ class _Pipe:
             except IndexError:  # flushed before it was due, or dropped
                 return
             out()
+
+
+def _with_transfer(envelope: Envelope, steps: Steps) -> Envelope:
+    """Return an envelope whose note has further steps of its transfer."""
+    assert envelope.note is not None
+    return envelope._replace(note=envelope.note._replace(transfer=envelope.note.transfer + steps))
 
 
 class SimulatedTransport(Transport):
@@ -93,8 +190,8 @@ class SimulatedTransport(Transport):
         self.connects_processes = transport.connects_processes
         self.stop_deadline = transport.stop_deadline
         self._transport = transport
-        self._up = _Pipe(device, device.up_bytes_per_s, timeline, "up")
-        self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down")
+        self._up = _Pipe(device, device.up_bytes_per_s, timeline, "up", self.name)
+        self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down", self.name)
         self._receiver: Receiver
         self._crashed = False
         self._outages = VisibleOutages(transport, device.online, timeline)
@@ -126,10 +223,14 @@ class SimulatedTransport(Transport):
             for envelope in envelopes:
                 self._receiver.returned(envelope, Absence.STOPPED)
             return
-        self._up.push(body.nbytes, partial(self._transport.send, list(envelopes), body.snapshot()))
+        copy = body.snapshot()
+        self._up.push_message(envelopes, body.nbytes, lambda sent: self._transport.send(sent, copy))
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
-        self._up.push(body.nbytes, partial(self._transport.publish, envelope, body.snapshot(), stamps))
+        copy = body.snapshot()
+        self._up.push_message(
+            [envelope], body.nbytes, lambda sent: self._transport.publish(sent[0], copy, stamps)
+        )
 
     def stop(self) -> None:
         self._outages.stop()
@@ -198,20 +299,23 @@ class _Delayed:
         self._cancelled: set[tuple[str, str]] = set()  # calls whose cancellation is still in the pipe
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
+        measures = envelope.note is not None and envelope.note.purpose == MEASUREMENT
+        if measures and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
+            self._answer(envelope, Kind.RESULT, Answer.OFFLINE)
+            return
         if envelope.kind is Kind.CANCEL:
             self._cancelled.add((envelope.source[0], envelope.id))
         elif envelope.kind is Kind.TASK and not self._transport.keeps_tasks and self._down.may_pause():
-            self._confirm(envelope)
+            self._answer(envelope, Kind.ACCEPTED, Answer.STORED)  # as RabbitMQ would, so `call_task` returns
         elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
             self._outages.remind()
-        self._down.push(body.nbytes, partial(self._take, envelope, body))
+        self._down.push_message([envelope], body.nbytes, lambda arrived: self._take(arrived[0], body))
 
-    def _confirm(self, task: Envelope) -> None:
-        """Tell the caller that its task is stored, as RabbitMQ would. Then `call_task` returns."""
-        stored = Envelope(
-            Kind.ACCEPTED, task.id, task.target, task.source, task.channel, answer=Answer.STORED
-        )
-        self._transport.send([stored], Codec().encode(None))
+    def _answer(self, task: Envelope, kind: Kind, answer: Answer) -> None:
+        """Answer a task in place of the actor, without a delay by its device."""
+        note = task.note and Note(task.note.purpose)
+        reply = Envelope(kind, task.id, task.target, task.source, task.channel, answer=answer, note=note)
+        self._transport.send([reply], Codec().encode(None))
 
     def _take(self, envelope: Envelope, body: Body) -> None:
         """Deliver a message, unless it is a task that was cancelled in transit."""

@@ -26,7 +26,8 @@ from roleml.experiments.short_form.sample_format import format_of_sample
 from roleml.federated import on_sites
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.reader_format import common_format
-from roleml.hub.execution.format_survey import FormatDescriber, labels_in
+from roleml.hub.execution.format_survey import FormatDescriber
+from roleml.library.analytics.labels import labels_in
 from roleml.library.analytics.terms import add_terms
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker
@@ -165,15 +166,16 @@ def test_a_model_is_trained_continued_and_tested_without_any_sample(
         with pytest.raises(KeyboardInterrupt):
             federated.train(model, "scans", start_from=real, **options, **at_hub(world))
     number = max(run.number for run in world.client().overview().runs)
-    assert f"federated.attach({number}, model, hub=URL)" in capsys.readouterr().err
-    continued = federated.attach(number, model, hub=world.urls["alice"])
+    assert f"federated.attach({number}, model, reader=read, loss=loss, hub=URL)" in capsys.readouterr().err
+    continued = federated.attach(number, model, loss=options["loss"], hub=world.urls["alice"])
     assert_same_weights(real, federated.train(model, paths, **options))
     assert_same_weights(continued, federated.train(model, paths, start_from=real, **options))
 
-    tested = federated.evaluate(real, "scans", reader=mine.read, **at_hub(world))
+    tested = federated.evaluate(continued, "scans", reader=mine.read, **at_hub(world))
     with torch.no_grad():
         errors = [
-            (real.model(x) - x).abs().mean().item() for (x,) in (mine.read(each).tensors for each in paths)
+            (continued.model(x) - x).abs().mean().item()
+            for (x,) in (mine.read(each).tensors for each in paths)
         ]
     assert tested.result["test_loss"] == pytest.approx(sum(errors) / 3, rel=1e-5)
     own = json.loads((world.folder / f"roleml-north/scores/run-{number + 1}.json").read_text())
@@ -187,7 +189,9 @@ def test_own_loops_and_compressed_updates_work_on_sites(world: World, mine: Any)
     real = federated.train(mine.unet, "scans", updates="int8", **options, **at_hub(world))
     assert_same_weights(simulated, real)
     assert real.result["test_loss"] == pytest.approx(simulated.result["test_loss"], rel=1e-5)
-    with pytest.raises(CommandError, match=r"(?s)refused.*the run is not signed"):
+    for samples in (paths[0], mine.read(paths[0])):
+        torch.testing.assert_close(real.scores(samples), simulated.scores(paths[0]), rtol=1e-4, atol=1e-5)
+    with pytest.raises(CommandError, match=r"(?s)refused.*the run is not signed.*add sign="):
         federated.train(mine.unet, "scans", **options, hub=world.urls["alice"])
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import Any, cast
 
@@ -13,7 +14,6 @@ from roleml.core.logs import warn_once
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
-from roleml.library.models.parameters import size_of
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
@@ -131,7 +131,7 @@ class Coordinator(BaseCoordinator):
     def train_round(self, this: Round) -> None:
         """Train for a round, and leave the result in `model`. By default, average the models of all clients.
 
-        Record in `this` who has answered, and the bytes. `train_groups` does so.
+        Record in `this` who has answered. `train_groups` does so.
         """
         (params,) = self.train_groups(this, [(self.model().get_params(), self.clients())])
         self.model().set_params(params)
@@ -155,11 +155,9 @@ class Coordinator(BaseCoordinator):
         return [total.next_model() for total in sums]
 
     def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
-        """Call a task of clients, and yield answers until the quorum or the deadline. Count the bytes."""
-        this.nbytes += sum(size_of(message.payloads) for message in messages.values())
+        """Call a task of clients, and yield answers until the quorum or the deadline."""
         failed = []
         for answer in self._round_runner.ask(this, task, messages, pool=self.pool):
-            this.nbytes += size_of(answer.value)
             if answer.error is None:
                 self.__errors = None
             elif self.__errors is not None:
@@ -245,7 +243,7 @@ class Coordinator(BaseCoordinator):
             load_tested_models = self._snapshot_models()
             following: Round | UnreachableQuorumError
             try:
-                following = self.__train_until_merged(this.number + 1, this.cohort.rounds)
+                following = self.__train_metered(this.number + 1, this.cohort.rounds)
             except UnreachableQuorumError as error:
                 following = error  # the round that is being tested still counts
             self.__trained_ahead = (following, self._snapshot_models())
@@ -263,13 +261,18 @@ class Coordinator(BaseCoordinator):
     def __next_round(self, progress: Progress, rounds: int) -> Round:
         """Train the next round, unless that was done during a test, and return its record."""
         if self.__trained_ahead is None:
-            return self.__train_until_merged(progress.rounds_done, rounds)
+            return self.__train_metered(progress.rounds_done, rounds)
         this, load_models = self.__trained_ahead
         self.__trained_ahead = None
         if isinstance(this, UnreachableQuorumError):
             raise this
         load_models()
         return this
+
+    def __train_metered(self, number: int, rounds: int) -> Round:
+        """Work like `__train_until_merged`, and give the round the cost of all its attempts."""
+        train = partial(self.__train_until_merged, number, rounds)
+        return self._train_with_meter(train, seamless=bool(self.__cancel_turns))
 
     def __train_until_merged(self, number: int, rounds: int) -> Round:
         """Call `train_round`, and again while absent clients leave it without any update.
@@ -280,7 +283,7 @@ class Coordinator(BaseCoordinator):
         began_s = time.perf_counter()
         round_key = self._round_key(number)
         keys = (round_key and f"{round_key}/{call}" for call in count())
-        nbytes = attempt = missed_deadlines = 0
+        attempt = missed_deadlines = 0
         pause_s = LOOK_EVERY_S
         first_arrivals = self.pool.arrivals
         while True:
@@ -289,7 +292,7 @@ class Coordinator(BaseCoordinator):
             stretch = 2 ** (missed_deadlines % _MOST_DOUBLINGS)
             self._round_runner.begin_round(number, keys, waits=self._waits, attempt=attempt, stretch=stretch)
             waited_s = time.perf_counter() - began_s
-            this = self.__attempt_round(number, rounds, nbytes)
+            this = self.__attempt_round(number, rounds)
             this.seconds = time.perf_counter() - began_s
             this.waited_s += waited_s
             if not self.__lacks_clients(this, arrivals):
@@ -301,7 +304,6 @@ class Coordinator(BaseCoordinator):
             self._round_runner.absences.require_time_left(this.shown)
             if self._round_runner.participation.options():
                 give_up_after_many_outages(this.shown, self.pool.arrivals - first_arrivals, this.cohort.known)
-            nbytes = this.nbytes
             attempt += 1
             if this.late:
                 missed_deadlines += 1
@@ -325,12 +327,11 @@ class Coordinator(BaseCoordinator):
             arrivals = self.pool.arrivals
         self.pool.wait_for(1)
 
-    def __attempt_round(self, number: int, rounds: int, nbytes: int) -> Round:
-        """Call `train_round` once, and return its record. `nbytes` were sent in earlier attempts."""
+    def __attempt_round(self, number: int, rounds: int) -> Round:
+        """Call `train_round` once, and return its record."""
         known = len(self.pool.all())
         cohort = Cohort(self, known, known, at_least=1, rounds=rounds)
         this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
-        this.nbytes = nbytes
         self.__errors = []
         self.train_round(this)
         if not (this.answers or this.late_answers):
