@@ -115,6 +115,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".quorum": ["AnswerCount"],
         ".round": ["Round"],
         ".runner": ["RoundRunner"],
+        "roleml.core.actor.meter": ["counting", "restore_caused_bytes"],
         "roleml.library.secure.messages": ["ForgeryError", "TooFewClientsError"],
     },
     "trainers": {

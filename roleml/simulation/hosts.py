@@ -170,6 +170,8 @@ class Hosts:
                 add_frames(error)
                 self._survey()
                 self._record.show()
+            else:  # an interruption must not wait for workers
+                self._record.add_accounts(self.here.accounts)
         finally:
             self._stop(failed=error is not None)
         if error is None:

@@ -115,7 +115,10 @@ class Meter(Scope):
 
 @contextmanager
 def counting(role: Role) -> Iterator[Reading]:
-    """Yield a reading that has, after the block, the bytes which the role's calls in it have caused."""
+    """Yield a reading that has, after the block, the bytes which the role's calls in it have caused.
+
+    They are `nbytes`, and `update_bytes` for the part that clients have sent. Reading changes no total.
+    """
     scope = current_scope.get()
     if scope is None or scope.is_closed:
         account = account_of(role)
@@ -134,7 +137,8 @@ def counting(role: Role) -> Iterator[Reading]:
 def restore_caused_bytes(role: Role, callee: tuple[str, str], nbytes: int, update_bytes: int) -> None:
     """Count the bytes that a callee's answer says it has caused, as far as the account has not seen them.
 
-    That is so if the answer comes from a checkpoint, or from an actor of an earlier release.
+    That is so if the answer comes from a checkpoint, or from an actor of an earlier release. The callee
+    gets both numbers from `counting`. Call this before you ask the same callee again.
     """
     scope = current_scope.get()
     if scope is None:

@@ -14,6 +14,7 @@ from roleml.exports import export_lazily
 # `make schema` writes the rest of this file from the table in roleml/exports.py.
 
 if TYPE_CHECKING:
+    from roleml.core.actor.meter import counting, restore_caused_bytes
     from roleml.library.rounds.aggregation import Aggregation
     from roleml.library.rounds.answers import Answer, Answers, messages_for
     from roleml.library.rounds.local_training import LocalTrainer, Request
@@ -40,7 +41,9 @@ __all__ = [
     "RoundRunner",
     "TooFewClientsError",
     "answers_needed",
+    "counting",
     "messages_for",
+    "restore_caused_bytes",
 ]
 
 export_lazily(__name__)
