@@ -32,7 +32,15 @@ from roleml.shared.accounting.notes import (
     shorten_chain,
 )
 from roleml.shared.accounting.payloads import payload_bytes
-from roleml.shared.accounting.scopes import Call, Scope, current_purpose, current_scope, working_for
+from roleml.shared.accounting.scopes import (
+    Call,
+    Chain,
+    Scope,
+    current_purpose,
+    current_scope,
+    steps_in,
+    working_for,
+)
 
 #: The control that starts an actor's record, and fetches it. Content: the arguments of `Account.export`.
 ACCOUNT = "account"
@@ -114,7 +122,7 @@ class Account:
             log = self.log
             in_round = scope is not None and bool(scope.meter)
             may_sample = scope is None or scope.sampled or not in_round
-            before: Steps = ()
+            before: Chain = ()
             if purpose == MEASUREMENT:
                 scope = None
             elif scope is not None:
@@ -204,7 +212,7 @@ class Account:
             scope.nbytes += nbytes
             scope.update_bytes += update_bytes
 
-    def chain_of(self, scope: Scope, now_s: float) -> Steps:
+    def chain_of(self, scope: Scope, now_s: float) -> Chain:
         """Return the deciding chain of a scope up to now, and sample its last call. Needs the lock."""
         last = scope.last
         log = self.log
@@ -287,7 +295,7 @@ class Account:
                     updates = min(rest.update_bytes, caused)
                     rest.nbytes = rest.update_bytes = 0
             if serving.has_called:
-                chain = shorten_chain(self.chain_of(serving, now_s))
+                chain = shorten_chain(steps_in(self.chain_of(serving, now_s)))
         if not self._reveals_times:
             return Note(request.purpose, request.meter, False, nbytes, caused, updates)
         queued_s = serving.began_s - serving.arrived_s

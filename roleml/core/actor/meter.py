@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from roleml.core.role.base import Role
 from roleml.messaging.account import Account
 from roleml.shared.accounting.notes import MEASURING, Step, shorten_chain
-from roleml.shared.accounting.scopes import Scope, current_purpose, current_scope, working_for
+from roleml.shared.accounting.scopes import Scope, current_purpose, current_scope, steps_in, working_for
 
 #: The calls of so many rounds are sampled, and then those of rounds 64, 128, 256 and so on.
 SAMPLED_ROUNDS = 32
@@ -90,7 +90,7 @@ class Meter(Scope):
             )
             self._read = Reading(self._read.nbytes + nbytes, self.update_bytes)
             if account.log is not None:
-                chain = shorten_chain(account.chain_of(self, self._ended_s))
+                chain = shorten_chain(steps_in(account.chain_of(self, self._ended_s)))
                 details = {"source": self._role, "number": number, "sent": nbytes, "sampled": self.sampled}
                 account.log.add_entry("round", self.began_s, seconds, chain, **details)
                 if self.sampled:

@@ -68,6 +68,8 @@ def activity_of(account: StoredAccount, actors: Sequence[str], cells: int) -> di
     for stroke in strokes:
         first = max(0, round((stroke.began - began) / cell_s))
         end = min(cells, round((stroke.ended - began) / cell_s))
+        if first == end < cells and stroke.phase == notes.TRAINING and stroke.began >= began:
+            end += 1  # even a brief training must show
         if stroke.actor in rows and first < end:
             rows[stroke.actor][first:end] = [stroke.phase] * (end - first)
     return rows

@@ -1,6 +1,6 @@
 """Scopes, which collect the cost of a handler or of a round, and the calls within them.
 
-A scope finds its critical path while it runs, and keeps no list of calls. Each call remembers the chain of
+A scope finds its critical path while it runs, in bounded memory. Each call remembers the chain of
 steps that had led up to it. The call that ends last passes that chain on, extended by its own steps.
 """
 
@@ -44,7 +44,7 @@ class Call:
 
     # Most calls keep these defaults.
     #: the scope's chain when the call began
-    before: Steps = ()
+    before: Chain = ()
     ended_s = 0.0
     reply: Note | None = None
     reply_bytes = 0
@@ -121,6 +121,21 @@ class Call:
         return (one_way, *known, one_way)
 
 
+#: Steps and ended calls, in order. Calls become steps only in batches, which takes less time.
+Chain = tuple[Step | Call, ...]
+
+
+def steps_in(chain: Chain) -> Steps:
+    """Return a chain in which each call is replaced by its steps."""
+    steps: list[Step] = []
+    for link in chain:
+        if isinstance(link, Call):
+            steps += link.steps(nested=True)
+        else:
+            steps.append(link)
+    return tuple(steps)
+
+
 class Scope:
     """The bytes and the deciding chain of one handler, or of a run's rounds. Its account's lock guards it.
 
@@ -137,7 +152,7 @@ class Scope:
     is_closed = False
     #: the call that has ended last, until it becomes a part of the chain
     last: Call | None = None
-    _chain: Steps = ()
+    _chain: Chain = ()
 
     def __init__(self, actor: str, channel: str, meter: str, sampled: bool, began_s: float) -> None:
         self.actor = actor
@@ -170,7 +185,7 @@ class Scope:
             return
         self.last = call
 
-    def chain_until(self, now_s: float, absent: tuple[str, float, float] | None = None) -> Steps:
+    def chain_until(self, now_s: float, absent: tuple[str, float, float] | None = None) -> Chain:
         """Extend the chain up to now, and return it.
 
         `absent` is an actor that the scope may have waited for, with the start and end of its outage.
@@ -179,9 +194,10 @@ class Scope:
         chain = self._chain
         if last is not None:
             self.last = None
-            chain = last.before + last.steps(nested=True)
+            chain = (*last.before, last)
+            last.before = ()  # else each call would keep all earlier ones in memory
             if last.began_s < self.began_s:
-                chain = last_seconds(chain, last.ended_s - self.began_s)
+                chain = last_seconds(steps_in(chain), last.ended_s - self.began_s)
             self._chain_end_s = last.ended_s
         pause_s = now_s - self._chain_end_s
         if absent is not None and not self.has_trained:
@@ -192,7 +208,7 @@ class Scope:
         if pause_s > 0:
             chain += (self._pause_step(pause_s),)
         if len(chain) > 4 * MOST_STEPS:
-            chain = shorten_chain(chain)
+            chain = shorten_chain(steps_in(chain))
         self._chain = chain
         self._chain_end_s = now_s
         return chain

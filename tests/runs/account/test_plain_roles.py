@@ -192,7 +192,7 @@ def test_memory_does_not_grow_with_the_number_of_messages(actors, monkeypatch):
     with Meter(a).running() as meter:
         for number in range(5000):
             answer_all(account, [(f"client{number % 50}", "trainer")])
-        assert sum(type(each) is Call and each.scope is meter for each in gc.get_objects()) == 1
+        assert sum(type(each) is Call and each.scope is meter for each in gc.get_objects()) <= 64
         assert len(meter.last.before) <= 64
     export = account.export({})
     assert (len(export["entries"]), len(export["partners"])) == (100 + 1, 50)
