@@ -164,18 +164,20 @@ class Inquiry:
         A report with a ``time`` also gets ``clock_ahead_s``: the smallest difference from this clock that
         explains this time. So a slow answer is not mistaken for a wrong clock.
         """
-        new = [name for name in actors if name not in self._asked]
+        requests = self._asked.copy()  # another thread may take the same answers meanwhile
+        new = [name for name in actors if name not in requests]
         targets = [(name, "") for name in new]
-        self._asked |= zip(
-            new, self._mailbox.post(Kind.CONTROL, self._me, targets, REPORT, None), strict=True
-        )
+        sent = dict(zip(new, self._mailbox.post(Kind.CONTROL, self._me, targets, REPORT, None), strict=True))
+        requests |= sent
+        self._asked |= sent
         deadline_s = time.monotonic() + timeout_s
-        return {name: self._answer(name, deadline_s - time.monotonic()) for name in actors}
+        return {name: self._answer(name, requests[name], deadline_s - time.monotonic()) for name in actors}
 
-    def _answer(self, name: str, timeout_s: float) -> Report | MessagingError | None:
-        if not self._asked[name].wait(max(timeout_s, 0)):
+    def _answer(self, name: str, pending: Pending, timeout_s: float) -> Report | MessagingError | None:
+        if not pending.wait(max(timeout_s, 0)):
             return None
-        pending = self._asked.pop(name)
+        if self._asked.get(name) is pending:
+            self._asked.pop(name, None)
         try:
             report = _checked(name, pending.value())
         except MessagingError as e:

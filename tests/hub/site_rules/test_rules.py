@@ -16,7 +16,8 @@ import yaml
 
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_site.device import Device
-from roleml.hub.at_user.packing import read_submission
+from roleml.hub.at_user.packing import Draft, read_submission
+from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment, Orders, from_mapping
 from roleml.hub.common.site_use import Use
 from roleml.hub.execution import process
@@ -112,10 +113,11 @@ def noisy(**noise: Any) -> dict[str, Any]:
     )
 
 
-def test_a_submission_warns_that_it_has_no_stacks(sites, caplog):
+def test_a_submission_warns_that_it_has_no_stacks(sites):
     (sites.folder / "study.yaml").write_text(yaml.safe_dump(network_run(stack=4)))
-    read_submission(sites.folder / "study.yaml")
-    assert "'stack' has no effect on a submitted run" in caplog.text
+    said = []
+    Preparation(Draft.read(sites.folder / "study.yaml", None, {}, {}), said.append).check()
+    assert "only a simulation uses 'stack'" in said[0]
 
 
 def judged(sites: Sites, study: Any, rules: Any, judge: Any = refusal_reason) -> Any:
