@@ -16,6 +16,7 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.federated.overview import format_number
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.common.messages import Orders, from_mapping
 from roleml.hub.ui.servers import HubPageServer
@@ -59,7 +60,7 @@ def test_an_unsigned_run_of_the_library_trains_on_the_data_of_each_device(
     run, fetched = Run.read(folder), capsys.readouterr()
     assert fetched.out == f"{folder}\n"
     for text in (watched, fetched.err):
-        assert f"clients.test_accuracy {run.result['clients.test_accuracy']:.4g}" in text
+        assert f"test_accuracy {format_number(run.result['clients.test_accuracy'])}" in text
     assert run.details["hub"]["devices"] == {"north": "north", "south": "south"}
     assert run.result["clients.test_accuracy"] > 0.9
     assert list(federated.load(folder).predict(world.folder / "laptop.csv")[:4]) == list("abab")
