@@ -50,6 +50,8 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> A
         warnings=warnings,
         bytes_sent=0,
         total_bytes=None,
+        metrics=[],
+        contributions={},
         seconds=1.0,
         real_seconds=None,
         took="1.0 s",
