@@ -53,7 +53,7 @@ def test_each_task_has_its_words_and_its_bars(y: Any, labels: str, rows: list[st
 
 
 @pytest.mark.parametrize(
-    ("clients", "classes", "bars", "end"), [(20, 10, 19, "19 "), (21, 11, 11, "and 1 more")]
+    ("clients", "classes", "bars", "end"), [(20, 10, 19, "client20 "), (21, 11, 11, "and 1 more")]
 )
 def test_many_clients_are_counted_and_many_classes_have_no_names(
     clients: int, classes: int, bars: int, end: str
@@ -61,7 +61,7 @@ def test_many_clients_are_counted_and_many_classes_have_no_names(
     y = np.arange(clients * classes) % classes
     data = read((np.zeros((len(y), 1)), y), clients=clients, **WHOLE)
     lines = plot(data.targets, data.parts, "_#")
-    assert (len(lines[1][19:]), lines[-1][: len(end)]) == (bars, end)
+    assert (len(lines[1][21:]), lines[-1][: len(end)]) == (bars, end)
     assert data.describe()[1] == ("clients", f"{clients}, with {classes} samples each")
 
 

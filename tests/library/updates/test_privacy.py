@@ -378,7 +378,7 @@ def test_invalid_privacy_steps_are_refused(updates: Any, options: Any, reason: s
             "'sampling: poisson' protects nobody from a server",
         ),
         ({"multiplier": 1}, {"sampling": "poisson", "clients": 2}, "'clients' is 2; write a share"),
-        ({"multiplier": 1}, {"merger": CoordinateMedian}, "server/aggregator merges with CoordinateMedian"),
+        ({"multiplier": 1}, {"merger": CoordinateMedian}, "the merger is CoordinateMedian"),
         ({"multiplier": 1}, {"algorithm": TELLING}, "sends only updates with noise, and the algorithm"),
     ],
 )
