@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,7 @@ from roleml.federated.site_summary import data_set_lines, summarise_site_run
 from roleml.hub.at_user.client import HubClient, connect
 from roleml.hub.at_user.downloads import fetch, stored_outcome
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import RunView
@@ -53,8 +54,6 @@ class HubCall:
     hub: str
     output: Path | None
     quiet: bool
-    #: the notes and warnings that were shown so far
-    _notes: list[Line] = field(default_factory=list)
 
     def submit(self, experiment: Experiment, sign: Any, fleet: Any, purpose: str | None) -> Result:
         """Queue a section `federated` or `statistics` at the hub, and return its result when it has ended."""
@@ -69,7 +68,8 @@ class HubCall:
             experiment.path, experiment.short, key_file=key_file, purpose=purpose or "", from_python=True
         )
         draft = draft.with_fleet(as_plain(fleet or {}))
-        preparation = Preparation(draft, self._say)
+        notes = ShownNotes(self._say)
+        preparation = Preparation(draft, notes.say)
         preparation.check()
         with connect(self.hub) as client:
             client.overview()  # raises if the hub is offline, so that no run waits there without a number
@@ -84,7 +84,8 @@ class HubCall:
                     "the hub has gone offline, and the broker stores the run; when the hub is back, "
                     "'roleml runs --broker' shows its number for federated.attach"
                 )
-            run = self._watch_and_fetch(client, number, draft.options)
+            notes.send_to_hub(client, number)
+            run = self._watch_and_fetch(client, number, draft.options, notes.lines)
         return self._result_of(run, draft.options)
 
     def attach(self, number: int, options: Mapping[str, Any]) -> Result:
@@ -95,7 +96,9 @@ class HubCall:
             run = self._watch_and_fetch(client, number, options)
         return self._result_of(run, options)
 
-    def _watch_and_fetch(self, client: HubClient, number: int, options: Mapping[str, Any]) -> Run:
+    def _watch_and_fetch(
+        self, client: HubClient, number: int, options: Mapping[str, Any], notes: Sequence[Line] = ()
+    ) -> Run:
         """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
         try:
             self._say(f"run {number} is at the hub; Ctrl-C ends only the watching")
@@ -104,7 +107,7 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    run = Run.read(fetch(client, number, self.output, self._notes)[1].absolute())
+                    run = Run.read(fetch(client, number, self.output, notes)[1].absolute())
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue
@@ -149,9 +152,6 @@ class HubCall:
     def _say(self, *lines: str) -> None:
         """Show a message with its details below it. A quiet call only logs the warnings and notes."""
         text = "\n  ".join(map(printable, lines))
-        label, _, note = " ".join(lines).partition(": ")
-        if label in ("note", "warning"):
-            self._notes.append((label, note))
         if self.quiet and text.startswith(("warning", "note")):
             logger.warning("%s", text)
         self._print(text)

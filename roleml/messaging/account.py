@@ -31,7 +31,7 @@ from roleml.shared.accounting.notes import (
     Steps,
     shorten_chain,
 )
-from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.accounting.payloads import NUMBER_BYTES, payload_bytes
 from roleml.shared.accounting.scopes import (
     Call,
     Chain,
@@ -61,8 +61,9 @@ def received_bytes(note: Note | None, body: Body) -> int:
     """Return the payload size of a message without decoding it. An earlier release sends no note."""
     if note is None:
         return body.nbytes - len(body.header)
-    most = body.nbytes
-    return note.nbytes if 0 <= note.nbytes <= most else most
+    if 0 <= note.nbytes <= NUMBER_BYTES * body.nbytes:  # a small number is shorter when it is encoded
+        return note.nbytes
+    return body.nbytes
 
 
 class Serving(Scope):
@@ -84,7 +85,7 @@ class Account:
 
     def __init__(self, actor: str, process: str = "", *, reveals_times: bool = True) -> None:
         self.actor = actor
-        self.lock = threading.Lock()
+        self.lock = threading.RLock()  # its holder may collect a generator, which then cancels its calls
         self.is_active = False
         self.log: CallLog | None = None
         #: the scope of the rounds that a role of this actor is running

@@ -258,7 +258,10 @@ class Server:
         body = self._codec.encode(content)
         note = None
         if serving is not None:
-            note = self._account.note_for_reply(serving, sent_bytes(content, body))
+            nbytes = 0  # a site censors errors and reports later, so their length must not show
+            if answer is Answer.VALUE and to.kind is not Kind.CONTROL:
+                nbytes = sent_bytes(content, body)
+            note = self._account.note_for_reply(serving, nbytes)
         elif to.note is not None and to.note.purpose:
             note = Note(to.note.purpose)
         envelope = Envelope(kind, to.id, to.target, to.source, to.channel, 0, answer, "", "", "", note)

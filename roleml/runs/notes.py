@@ -42,15 +42,13 @@ class RunNotes:
             return RunNotes(classes=_classes_of_model(folder))
         try:
             stored = json.loads(file.read_bytes())
-            has_known_format = stored["format"] == FORMAT
-            lines = [(str(label), str(text)) for label, text in stored["lines"]]
-            classes = list(stored["classes"]) or _classes_of_model(folder)
-            clients = dict(stored["clients"])
+            if stored["format"] <= FORMAT:
+                lines = [(str(label), str(text)) for label, text in stored["lines"]]
+                classes = list(stored["classes"]) or _classes_of_model(folder)
+                return RunNotes(lines, classes, dict(stored["clients"]))
         except (KeyError, TypeError, ValueError) as error:
-            raise ValueError(f"{file} is damaged; the run opens without it: {error!r}") from error
-        if not has_known_format:
-            raise ValueError(f"{file} is from a later version of RoleML; upgrade this one")
-        return RunNotes(lines, classes, clients)
+            raise ValueError(f"{file} is damaged, or is not RoleML's; move it away ({error!r})") from error
+        raise ValueError(f"{file} is from a later version of RoleML; upgrade this one")
 
     def write(self, folder: Path) -> None:
         """Replace the notes of the run in a folder."""

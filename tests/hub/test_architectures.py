@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from dataclasses import replace
+from html import unescape
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,8 @@ from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.architectures import hierarchy
 from roleml.library.updates.sender import Sender
+from roleml.runs.account.stored import StoredAccount
+from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.run import Run
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
@@ -87,7 +91,7 @@ def submitted(world: World, capsys: pytest.CaptureFixture[str], **options: Any) 
 def test_peers_call_each_other_with_the_logins_of_their_devices(
     world: World, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run, texts = submitted(world, capsys, **GOSSIP, baselines=True)
+    run, texts = submitted(world, capsys, **GOSSIP, baselines=True, clients=7)
     with np.load(run.folder / "own-models.npz") as saved:
         assert {name.partition("/")[0] for name in saved} == set(NAMES[:3])
     assert run.result["distance"] < 1e-6  # a ring of three is complete
@@ -95,6 +99,13 @@ def test_peers_call_each_other_with_the_logins_of_their_devices(
     for text in texts:
         assert "client  samples  alone  together\n" in text
         assert "  west-1       50  " in text
+    notes = dict(re.findall(r"(?m)^(note|baseline):? +(.*)", texts[0]))
+    page = unescape((run.folder / "report.html").read_text(encoding="utf-8"))
+    assert [label for label, note in notes.items() if note in page] == ["note", "baseline"]
+    account = StoredAccount.read(run.folder)
+    steps = [step for period in (*account.rounds, *account.samples) for step in period.steps]
+    assert {step.phase for step in steps if step.actor in NAMES} <= {"answering", "without an answer"}
+    assert sum(account.links.values()) == read_run(run.folder).curves["total_bytes"][2]
 
 
 def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_they_stay_out(
@@ -138,6 +149,21 @@ def test_all_devices_train(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opti
     seen = Sites(tmp_path, monkeypatch, *NAMES, keys=rules is SAFE_RULES).run(study(**options), rules)
     assert (seen.reasons, seen.error) == ([], "")
     assert Run.read(seen.folder).result["clients.test_accuracy"] > 0.8
+
+
+@pytest.mark.parametrize("mode", ["rounds", "push"])
+def test_peers_on_sites_test_their_own_models_in_each_round(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    write_tables(tmp_path)
+    gossip = study(**architecture("gossip", mode=mode), lr=0.01)
+    seen = Sites(tmp_path, monkeypatch, *NAMES[:3], keys=False).run(gossip, {})
+    curves = read_run(seen.folder).curves
+    assert list(curves["total_bytes"]) == [1, 2]
+    if mode == "rounds":  # a ring of three is complete, so each peer has the mean model
+        assert curves["val_own_loss"] == pytest.approx(curves["clients.val_loss"], rel=1e-4)
+    else:
+        assert curves["val_own_loss"][2] != curves["clients.val_loss"][2]
 
 
 def test_a_group_that_is_too_small_for_a_site_gets_nothing_even_if_the_device_did_not_check(

@@ -101,6 +101,9 @@ def test_the_worst_client_is_named_as_the_data_name_it():
         ("St. Mary (east)", "client1"),
         ("south|server", "client2|server"),
         (".*th", "client2|client3"),
+        (".*th|server", "client2|client3|server"),
+        ("(sou|nor)th", "client2|client3"),
+        ("client(1|2)", "client(1|2)"),
         ("s.*", "s.*"),  # it has always meant the server
         ("client1", "client1"),  # the actor, although another client has this name
         ("client.*", "client.*"),
@@ -133,9 +136,36 @@ def test_notes_are_stored_once_and_other_lines_are_not(tmp_path):
 
 @pytest.mark.parametrize(
     ("content", "error"),
-    [([], "damaged"), ({"format": 2, "lines": [], "classes": [], "clients": {}}, "later version")],
+    [([], "damaged"), ({"format": 2}, "later version")],
 )
 def test_notes_that_cannot_be_read_are_not_left_out_silently(tmp_path, content, error):
     (tmp_path / "notes.json").write_text(json.dumps(content))
     with pytest.raises(ValueError, match=error):
         RunNotes.read(tmp_path)
+
+
+def test_names_that_look_like_actors_lose_no_entry_of_devices():
+    names = {"client1": "client0", "client2": "client1"}
+    devices = {"client0": "phone", "client1": "laptop"}
+    config = {"profiles": [{"name": "client", "count": 2}], "experiment": {"devices": devices}}
+    resolved = with_clients_as_actors(config, names)
+    assert resolved["experiment"]["devices"] == {"client1": "phone", "client2": "laptop"}
+    assert with_clients_as_actors(resolved, names) == resolved
+
+
+def test_numbers_of_clinics_are_names_even_if_one_is_zero(tmp_path):
+    table = (tmp_path / "visits.csv").read_text()
+    for clinic, number in zip(CLINICS, ("0", "17", "42"), strict=True):
+        table = table.replace(clinic, number)
+    (tmp_path / "numbered.csv").write_text(table)
+    experiment = experiment_of(model="mlp", data="numbered.csv", by="clinic", devices={"17": "phone"})
+    assert experiment.config["experiment"]["devices"] == {"client2": "phone"}
+
+
+def test_a_report_says_which_of_its_files_it_cannot_read_and_still_has_the_scores():
+    folder = federated.train("mlp", "visits.csv", by="clinic", rounds=1, quiet=True).folder
+    (folder / "notes.json").write_text('{"to do": "ask the north"}')
+    (folder / "account.json").write_text("")
+    write(folder)
+    for expected in ("notes.json is damaged", "account.json is damaged", "test_accuracy"):
+        assert expected in section(folder, "summary")

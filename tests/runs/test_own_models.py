@@ -104,3 +104,10 @@ def test_a_checkpoint_keeps_the_count_and_one_of_an_earlier_release_has_none():
     continued = Progress.of_state(state)
     continued.add_samples(10)
     assert continued.samples is None
+
+
+def test_a_target_says_if_it_is_for_the_mean_model_and_one_for_the_own_models_is_drawn(trained):
+    assert "name val_own_accuracy" in str(runs.compare(trained["gossip"], trained["server"], target=0.1))
+    table = runs.compare(trained["gossip"], trained["server"], target="val_own_accuracy=0.1")
+    assert "warning" not in str(table)
+    assert [len(panel.texts) for panel in table.plot(x="rounds").axes[:2]] == [1, 0]

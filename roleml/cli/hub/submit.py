@@ -18,6 +18,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
+    from roleml.hub.at_user.watching import Say
     from roleml.hub.common.submission import Submission
 
 
@@ -74,9 +75,11 @@ def run_submit(arguments: argparse.Namespace) -> int:
     more from this machine. The options for devices replace the keys of the file's section 'fleet'.
     If a study of the devices has to find the columns first, the command waits for that study.
     """
+    from roleml.hub.at_user.shown_notes import ShownNotes
     from roleml.hub.common.status_text import state_and_refusals
 
-    complete = _prepare_submission(arguments)
+    notes = ShownNotes(say)
+    complete = _prepare_submission(arguments, notes.say)
     with connected(arguments) as client:
         submission = complete(client)
         if submission is None:
@@ -87,6 +90,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
             return 3 if arguments.watch else 0
         with _advice_on_interruption(number):
             print(number, flush=True)
+            notes.send_to_hub(client, number)
             if arguments.watch:
                 return _watch_until_result(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
@@ -95,8 +99,8 @@ def run_submit(arguments: argparse.Namespace) -> int:
     return 1 if view.state in ("refused", "failed") else 0
 
 
-def _prepare_submission(arguments: argparse.Namespace) -> Callable[[HubClient], Submission | None]:
-    """Read and check the file of a run, which needs no hub.
+def _prepare_submission(arguments: argparse.Namespace, show: Say) -> Callable[[HubClient], Submission | None]:
+    """Read and check the file of a run, which needs no hub. `show` gets the notes.
 
     Return a function that gives the submission, or None if the run needs a study first, and that fails.
     """
@@ -117,7 +121,7 @@ def _prepare_submission(arguments: argparse.Namespace) -> Callable[[HubClient], 
         return lambda _: submission
     from roleml.hub.at_user.submitting import Preparation  # needs NumPy
 
-    preparation = Preparation(draft, say, arguments.study)
+    preparation = Preparation(draft, show, arguments.study)
     preparation.check()
     return preparation.complete
 

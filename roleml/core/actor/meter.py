@@ -82,12 +82,10 @@ class Meter(Scope):
         with account.lock:
             self._ended_s = time.monotonic()
             seconds = self._ended_s - self.began_s
-            nbytes = max(
-                self.nbytes - self._read.nbytes, 0
-            )  # a returned request may be from an earlier round
-            reading = Reading(
-                nbytes, self.update_bytes - self._read.update_bytes, seconds - self._measuring_s
-            )
+            # a returned request of an earlier round may have lowered the total
+            nbytes = max(self.nbytes - self._read.nbytes, 0)
+            update_bytes = self.update_bytes - self._read.update_bytes
+            reading = Reading(nbytes, update_bytes, seconds - self._measuring_s)
             self._read = Reading(self._read.nbytes + nbytes, self.update_bytes)
             if account.log is not None:
                 chain = shorten_chain(steps_in(account.chain_of(self, self._ended_s)))

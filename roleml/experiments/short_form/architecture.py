@@ -122,7 +122,7 @@ def clients_of(plan: Plan) -> ClientNames:
     """
     if not plan.share:
         return ClientNames(None)
-    if plan.data is not None and plan.data.parts.has_names:
+    if plan.data is not None and plan.data.parts.has_names and plan.data.clients[0] != "0":
         return ClientNames(list(plan.data.clients))
     return ClientNames([f"client{i + 1}" for i in range(plan.clients)])
 

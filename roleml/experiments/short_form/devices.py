@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -86,22 +87,40 @@ def with_clients_as_actors(config: dict[str, Any], names: Mapping[str, str]) -> 
         numbered = [f"{profile['name']}{index + 1}" for index in range(profile.get("count") or 0)]
         actors += numbered or [profile["name"]]
     actor_by_name = {name: actor for actor, name in names.items()}
+    written = {part for pattern in devices for part in _alternatives_in(pattern, actor_by_name)}
+    if written.isdisjoint(actor_by_name.keys() - actors):
+        # With the folders client0 and client1, "client1" alone has always meant the first actor.
+        literal_names = {}
+    else:
+        literal_names = actor_by_name
     resolved: dict[str, Any] = {}
     for pattern, device in devices.items():
-        resolved.setdefault(
-            _pattern_of_actors(pattern, actors, actor_by_name), device
-        )  # the first one counts
+        parts = [
+            literal_names.get(part) or _pattern_of_actors(part, actors, actor_by_name)
+            for part in _alternatives_in(pattern, actor_by_name)
+        ]
+        resolved.setdefault("|".join(parts), device)  # an actor gets the first entry that matches
     return {**config, "experiment": {**config["experiment"], "devices": resolved}}
 
 
+def _alternatives_in(pattern: str, names: Container[str]) -> list[str]:
+    """Split "north|clinic-.*" at its bars, unless it is one of the `names`, or a bar is within brackets."""
+    parts = pattern.split("|")
+    if pattern in names or not all(parts):
+        return [pattern]
+    try:
+        for part in parts:
+            re.compile(part)
+    except re.error:
+        return [pattern]
+    return parts
+
+
 def _pattern_of_actors(pattern: str, actors: list[str], actor_by_name: Mapping[str, str]) -> str:
-    """Convert "north|south" or "clinic-.*" to "client1|client2". What names an actor keeps its meaning."""
-    alternatives = [name if name in actors else actor_by_name.get(name, name) for name in pattern.split("|")]
-    if pattern not in actor_by_name and not match_actors(actors, pattern):
-        matched = [actor_by_name[name] for name in match_actors(actor_by_name, pattern)]
-        literal = [name for name in alternatives if name in actors]
-        alternatives = list(dict.fromkeys([*literal, *matched])) or alternatives
-    return "|".join(alternatives)
+    """Convert "clinic-.*" to "client1|client2". A pattern that matches an actor, or nothing, stays."""
+    if match_actors(actors, pattern):
+        return pattern
+    return "|".join(actor_by_name[name] for name in match_actors(actor_by_name, pattern)) or pattern
 
 
 def _is_yaml_path(value: Any) -> bool:

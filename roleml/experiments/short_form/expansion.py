@@ -132,8 +132,8 @@ def _client_names_in(plan: Plan) -> RunNotes:
     """Return the notes of a run with the names that its data give the clients, if they have any."""
     if plan.data is None or not plan.data.parts.has_names:
         return RunNotes()
-    clients = clients_of(plan)
-    return RunNotes(clients=dict(zip(clients.actors or (), clients.names or (), strict=True)))
+    actors = clients_of(plan).actors or ()  # standing devices have none yet
+    return RunNotes(clients=dict(zip(actors, plan.data.clients, strict=False)))
 
 
 def _escape_placeholders(roles: Config) -> Config:

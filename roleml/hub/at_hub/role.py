@@ -38,6 +38,9 @@ logger = logging.getLogger("roleml.hub")
 TICK_S = 0.5
 #: The most queued and running runs of one user.
 MOST_OPEN = 100
+#: The number of a submitter's notes that the queue keeps for a run, and the characters of each.
+MOST_NOTES = 20
+LONGEST_NOTE = 1000
 #: If no device checks in for longer than this, the cause may be the broker, or the hub's own network.
 QUIET_S = 2 * BUSY_S
 #: The record has one line for all files of a run that a user reads within this time.
@@ -260,6 +263,15 @@ class Hub(Role, Runnable):
                 self._schedule.end(ticket, "stopped", f"by {caller.actor_name}", time.time())
         self._store_now()
         return number
+
+    @Service(expand=True)
+    def set_notes(self, caller: RoleInstanceID, number: int, notes: list[str]) -> None:
+        """Keep the notes that a run's submitter has seen, for its report. No device gets them."""
+        are_texts = isinstance(notes, list) and all(isinstance(note, str) for note in notes)
+        self.require(are_texts, "'notes' is not a list of strings")
+        with self._as_user(caller, number) as visible:
+            visible[number].notes = [note[:LONGEST_NOTE] for note in notes[:MOST_NOTES]]
+        self._advance(has_news=True)
 
     @Service(expand=True)
     def delete_run(self, caller: RoleInstanceID, number: int) -> None:

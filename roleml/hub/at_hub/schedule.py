@@ -63,6 +63,8 @@ class Ticket:
     failures: dict[str, str] = field(default_factory=dict)
     #: the devices that it began without, each with those that had not accepted its key
     left_out: dict[str, list[str]] = field(default_factory=dict)
+    #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
+    notes: list[str] = field(default_factory=list)
 
     @property
     def needed(self) -> int:

@@ -58,6 +58,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         warnings=warnings,
         failures=ticket.failures,
         submitted=ticket.submitted or ticket.began or ticket.ended,
+        notes=ticket.notes,
     )
 
 

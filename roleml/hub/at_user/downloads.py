@@ -71,6 +71,8 @@ class RunCopy:
             run = Run.read(self.folder)
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
+        if RUN in self._copied and (view.notes or view.warnings):
+            add_notes(self.folder, _notes_in(view))
         return RUN in files
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
@@ -89,6 +91,15 @@ class RunCopy:
         if chunk is None:
             file.unlink()
         return chunk is not None
+
+
+def _notes_in(view: RunView) -> list[Line]:
+    """Return the submitter's notes and the hub's warnings, which are in the queue and not in the folder."""
+    lines = [("warning", text) for text in view.warnings]
+    for note in view.notes:
+        label, _, text = note.partition(": ")
+        lines.append((label, text))
+    return lines
 
 
 def _describe_failures(view: RunView) -> dict[str, str]:
@@ -138,7 +149,7 @@ def fetch(
 ) -> tuple[RunView, Path]:
     """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
 
-    `notes` are those that only the submitter has seen. They are stored with the hub's.
+    `notes` are the submitter's, which a hub of an earlier release does not keep.
 
     Raises:
         CommandError: the run has no files, or the folder has something else.
@@ -159,7 +170,7 @@ def fetch(
         raise CommandError(f"{folder} is not empty; name another folder with --output")
     earlier_notes = RunNotes.read(folder).lines
     RunCopy(client, number, folder).update(view)
-    add_notes(folder, [*earlier_notes, *notes, *(("warning", text) for text in view.warnings)])
+    add_notes(folder, [*earlier_notes, *notes])
     write(folder)
     return view, folder
 

@@ -152,6 +152,8 @@ class RunView:
     failures: dict[str, str] = field(default_factory=dict)
     #: the time of its submission in seconds since 1970, if the hub knows it
     submitted: float | None = None
+    #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
+    notes: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

@@ -204,8 +204,12 @@ class Coordinator(BaseCoordinator):
 
     @property
     def _trains_during_tests(self) -> bool:
-        """True if the clients train across rounds, so that nothing may wait for their tests."""
-        return bool(self.__cancel_turns)
+        """True if the clients train on after the current round, so that nothing may wait for their tests."""
+        this = self.__current_round
+        if not self.__cancel_turns or this is None or self._progress is None:
+            return False
+        spent_s = self._progress.seconds + this.seconds
+        return this.shown < this.cohort.rounds and not self.__is_out_of_time(spent_s)
 
     def _before_rounds(self) -> None:
         self.__trained_ahead = None
@@ -234,8 +238,7 @@ class Coordinator(BaseCoordinator):
         this = self.__current_round
         if not self.__cancel_turns or this is None or self._progress is None:
             return super()._evaluate(part)
-        spent_s = self._progress.seconds + this.seconds
-        if this.shown >= this.cohort.rounds or self.__is_out_of_time(spent_s):
+        if not self._trains_during_tests:
             self._cancel_open_calls()  # no further update counts, and a client cannot test while it trains
             return super()._evaluate(part)
 

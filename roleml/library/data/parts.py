@@ -110,7 +110,7 @@ class Parts:
     @property
     def has_names(self) -> bool:
         """True if the data name the clients, as folders or a column do, and False if they count from 0."""
-        return bool(self.natural) and self.clients[:1] not in ([], ["0"])
+        return bool(self.natural) and any(name != str(index) for index, name in enumerate(self.clients))
 
     def indices(self, part: str, client: int | str | None = None) -> Array:
         """Return the sample indices of the split "train", "validation" or "test", or of "all" three.

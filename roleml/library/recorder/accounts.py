@@ -75,7 +75,10 @@ def read_totals(folder: Path) -> dict[str, Any]:
     file = folder / TOTALS
     if not file.exists():
         return {"format": FORMAT, "samples": 0, "processes": {}}
-    totals = json.loads(file.read_text(encoding="utf-8"))
+    try:
+        totals = json.loads(file.read_bytes())
+    except ValueError as error:  # it is not flushed, so a power cut can leave it empty
+        raise ValueError(f"{file} is damaged: {error}") from error
     if not isinstance(totals, dict) or totals.get("format") != FORMAT:
         raise ValueError(f"{file} is damaged, or from a newer version of RoleML")
     return totals

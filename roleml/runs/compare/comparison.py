@@ -28,6 +28,7 @@ from roleml.runs.compare.differences import canonical_json, differences, relevan
 from roleml.runs.compare.own_models import (
     is_score,
     keeps_own_models,
+    mean_model_warnings,
     names_model,
     title_with_model,
     with_scores_by_model,
@@ -267,6 +268,8 @@ def compare(
     resolved_target = None
     if target is not None:
         resolved_target = _resolve_target(target, runs, [*curves, *main_curves(runs)], modes)
+        if has_own_models and not requested:
+            warnings += mean_model_warnings(runs, resolved_target.metric)
     return Comparison(
         groups=groups,
         settings=setting_names,

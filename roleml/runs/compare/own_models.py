@@ -63,6 +63,15 @@ def keeps_own_models(run: RecordedRun) -> bool:
     return _is_observed(run) or _has_personal_algorithm(run)
 
 
+def mean_model_warnings(runs: Sequence[RecordedRun], metric: str) -> list[str]:
+    """Return a warning if the metric of a target scores a mean model that no client has, or else none."""
+    own_metric = for_model(metric, OWN)
+    for run in runs:
+        if is_score(metric) and own_metric in run.curves and OWN not in _models_scored_by(run, metric):
+            return [f"the target is for the mean model, which no client has; for theirs, name {own_metric}"]
+    return []
+
+
 def _models_scored_by(run: RecordedRun, metric: str) -> list[str]:
     """Return whose score one of a run's stored metrics is: `OWN`, `MEAN_MODEL`, or both with a server."""
     if _is_observed(run):

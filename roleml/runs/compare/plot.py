@@ -165,7 +165,7 @@ def _draw_panel(axes: Axes, comparison: Comparison, metric: str, axis: str) -> N
             _draw_curve(axes, curve, line_position, group.label, style)
             ends.append(max(curve))
     target = comparison.target
-    if target is not None and metric in comparison.by_model([target.metric]):
+    if target is not None and metric in (target.metric, *comparison.by_model([target.metric])):
         axes.axhline(target.value, color=INK, linewidth=0.6, zorder=1)
         # Curves end on the good side of a target that they reach, so the other side has room.
         side, offset = ("top", -2) if target.mode == "max" else ("bottom", 2)

@@ -180,7 +180,7 @@ class Reader:
             if run_id != self._run_id or record_bytes < self._record.position:
                 self._reset(run_id)  # another run has the folder
             actors_file = self._read_actors()
-            account = self._read_account()
+            notes, account, unreadable = self._read_notes_and_account()
             logged = record.exists() or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None:
@@ -204,7 +204,7 @@ class Reader:
                 list(self._lines),
                 "ended" in actors_file or not actors_file,
                 outcome.get("warnings", ()),
-                gaps_of(folder),
+                [*gaps_of(folder), *unreadable],
                 description,
                 digest,
                 self._drawn,
@@ -212,7 +212,7 @@ class Reader:
                 # run.json leaves a long result out
                 Statistics.of(outcome.get("result") or (description and description.result), folder),
                 outcome.get("real_seconds"),
-                RunNotes.read(folder),
+                notes,
                 account,
             )
 
@@ -250,6 +250,25 @@ class Reader:
             self._actors_stamp = stamp
             self._drawn = {}
         return self._actors_file
+
+    def _read_notes_and_account(self) -> tuple[RunNotes, StoredAccount, list[str]]:
+        """Return the notes, the account, and a line for each of them that is unreadable, and so empty.
+
+        The scores are still worth a report. In the folder of an earlier release, the user may even have
+        own files with these names.
+        """
+        unreadable = []
+        try:
+            notes = RunNotes.read(self._folder)
+        except ValueError as error:
+            notes = RunNotes()
+            unreadable.append(f"the notes, and the names of classes and clients, are missing: {error}")
+        try:
+            account = self._read_account()
+        except ValueError as error:
+            account = StoredAccount()
+            unreadable.append(f"the calls of the actors are missing: {error}")
+        return notes, account, unreadable
 
     def _read_account(self) -> StoredAccount:
         """Return the run's account, cached until its files change."""

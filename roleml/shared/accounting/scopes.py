@@ -273,7 +273,9 @@ def measuring(*, messages_only: bool = False) -> Iterator[None]:
         return
     scope = current_scope.get()
     began_s = time.monotonic()
-    with working_for(scope, OBSERVING if messages_only else MEASUREMENT):
-        yield
-    if scope is not None and not messages_only:
-        scope.add_measuring(began_s, time.monotonic())
+    try:
+        with working_for(scope, OBSERVING if messages_only else MEASUREMENT):
+            yield
+    finally:
+        if scope is not None and not messages_only:
+            scope.add_measuring(began_s, time.monotonic())

@@ -19,6 +19,7 @@ from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
@@ -297,3 +298,19 @@ def test_a_device_works_for_a_run_only_after_its_owner_has_approved_it(
     wait_until(lambda: [number for number, _ in parts.wanted] == [2])
     place.alice.stop_run(2)
     wait_until(lambda: [each.state for each in owner.runs()] == ["declined", "ended"])
+
+
+def test_the_submitters_notes_outlast_a_restart_and_reach_no_device(place: Place) -> None:
+    said: list[str] = []
+    notes = ShownNotes(lambda *lines: said.extend(lines))
+    notes.say("run 1 is a study")
+    notes.say("warning: these sites will refuse", "south: it has a rule")
+    place.alice.submit(submission())
+    notes.send_to_hub(place.bob, 1)
+    assert "has not stored the notes" in said[-1]
+    notes.send_to_hub(place.alice, 1)
+    with pytest.raises(CommandError, match="not a list of strings"):
+        place.alice.ask("set-notes", number=1, notes=[1])
+    place.restart()
+    assert place.alice.view(1).notes == ["warning: these sites will refuse; south: it has a rule"]
+    assert "south" not in str(place.check_in(place.north))

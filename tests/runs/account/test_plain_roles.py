@@ -291,3 +291,38 @@ def test_invalid_accounts_and_files_are_refused(actors, tmp_path, capsys):
     (tmp_path / PERIODS).unlink()
     assert main(["report", str(tmp_path), "--trace"]) == 2
     assert "has no recorded calls" in capsys.readouterr().err
+
+
+class Echo(rml.Role):
+    @rml.Service(expand=True)
+    def echo(self, _, value):
+        return value
+
+    @rml.Service(expand=True)
+    def fail(self, _):
+        raise ValueError("cell" * 1000)
+
+
+@pytest.mark.parametrize(
+    ("value", "nbytes"),
+    [
+        ([0] * 100, 800),
+        ([0, 0.5], 16),
+        ((0.0,) * 100, 800),
+        ([(index, 0.5) for index in range(100)], 1600),
+        (dict.fromkeys(range(100), 0.5), 1600),
+        ("x" * 5000, 5000),
+        ({"shape": (3, 28, 28), "betas": (0.9, 0.99)}, 0),
+    ],
+    ids=["indices", "mixed", "tuple", "pairs", "sparse", "text", "options"],
+)
+def test_data_in_plain_python_count_equally_in_both_directions_and_errors_do_not(actors, value, nbytes):
+    caller = Echo()
+    actors.start("a", {"echo": caller})
+    actors.start("b", {"echo": Echo()})
+    with Meter(caller).running() as meter:
+        caller.call(at("b/echo"), "echo", payloads={"value": value})
+        with pytest.raises(rml.RoleInteractionError):
+            caller.call(at("b/echo"), "fail")
+        reading = meter.end_round(1)
+    assert (reading.nbytes, reading.update_bytes) == (2 * nbytes, nbytes)
