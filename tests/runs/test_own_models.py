@@ -11,6 +11,7 @@ import pytest
 from roleml import federated, runs
 from roleml.library.rounds.stopping import Progress
 from roleml.runs.compare.recorded_run import read_run
+from roleml.shared.intervals import ENDS
 
 OPTIONS = {"clients": 4, "classes_per_client": 3, "rounds": 2, "epochs": 2, "quiet": True}
 
@@ -47,6 +48,9 @@ def test_the_first_column_has_the_models_that_the_clients_hold(trained):
         assert row["test_mean_model_accuracy"] == pytest.approx(mean)
         assert row["test_accuracy"] == run.result["test_accuracy"]
         assert list(row)[2] == "test_accuracy"
+    result = trained["gossip"].result
+    low, high = (result[f"test_own_accuracy{end}"] for end in ENDS)
+    assert low < result["test_own_accuracy"] < high
 
 
 def test_the_own_models_have_a_curve_which_neither_ranks_runs_nor_chooses_the_round(trained):

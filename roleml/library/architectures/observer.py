@@ -221,7 +221,7 @@ class Observer(Coordinator):
         if self._scored_models() is not None or not self.models():
             return tested
         if self.dataset.implemented:
-            return tested | self.__test_own_models(LAST_SAMPLE, self.dataset(), f"test_{OWN}")
+            return tested | self.__test_own_models(LAST_SAMPLE, self.dataset(), f"test_{OWN}", "test")
         if any(name.startswith(CLIENTS) for name in tested):
             return tested | self.__test_at_owners("test")
         return tested

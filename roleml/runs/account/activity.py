@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from roleml.library.recorder.accounts import Period
@@ -21,6 +22,8 @@ _LAYERS = {
     notes.UPLOADING: _TRANSFER,
     notes.OFFLINE: _OUTAGE,
 }
+#: A pause between two rounds ends the timeline if it is longer than this, and than all work of the run.
+_LONG_PAUSE_S = 60.0
 
 
 class _Stroke(NamedTuple):
@@ -43,6 +46,10 @@ def sampled_window(account: StoredAccount) -> tuple[float, float]:
     ends += [period.began for period in account.rounds if not period.sampled]
     cuts = [period for period in account.samples if period.kind == "cut" and period.began > began]
     ends += [cut.began for cut in cuts if cut.sampled or not account.rounds]
+    work_s = sum(period.seconds for period in account.rounds) + account.measuring_s
+    for earlier, later in pairwise(account.rounds):
+        if later.began - earlier.ended > max(work_s, _LONG_PAUSE_S):  # the run was resumed, maybe days later
+            ends.append(earlier.ended)
     return began, min(ends)
 
 

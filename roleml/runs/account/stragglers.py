@@ -16,6 +16,8 @@ from roleml.shared.units import counted, precise_duration
 _MOST_CAUSES = 2
 #: A cause is named if it has at least this share of the actor's time.
 _SMALLEST_SHARE = 0.001
+#: With less than this share of the time of all rounds, the slowest actor does not explain a run's length.
+_TELLING_SHARE = 0.25
 
 
 @dataclass
@@ -75,7 +77,11 @@ def slowest_line(rounds: Sequence[Period], name_of: Callable[[str], str] = str) 
         if seconds >= _SMALLEST_SHARE * slowest.seconds:
             causes.append(f"{precise_duration(seconds / slowest.rounds)} {phase}")
     share = f"{slowest.rounds} of {counted(len(rounds), 'round')}"
-    return f"{name_of(slowest.actor)} decided {share}: {', '.join(causes)}"
+    line = f"{name_of(slowest.actor)} decided {share}: {', '.join(causes)}"
+    total_s = sum(period.seconds for period in rounds)
+    if slowest.seconds < _TELLING_SHARE * total_s:
+        line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"
+    return line
 
 
 def slowest_in(folder: Path) -> str:

@@ -7,10 +7,14 @@ from itertools import groupby
 
 import pytest
 
+from roleml import federated
 from roleml.cli.main import main
-from roleml.runs.account.activity import activity_of
+from roleml.library.recorder.accounts import Period
+from roleml.runs.account.activity import activity_of, sampled_window
 from roleml.runs.account.stored import StoredAccount
+from roleml.runs.account.stragglers import slowest_line
 from roleml.runs.report.page import write
+from roleml.shared.accounting.notes import Step
 from roleml.shared.units import size
 from tests.library.architectures.absent import kind
 from tests.runs.account.designs import MODEL_BYTES, mbps, simulate
@@ -133,3 +137,42 @@ def test_group_trainers_report_what_separate_actors_send():
     assert grouped.messages_sent < separate.messages_sent
     assert grouped.total_bytes == separate.total_bytes
     assert StoredAccount.read(grouped.run.folder).links == StoredAccount.read(separate.run.folder).links
+
+
+@pytest.mark.parametrize("architecture", ["async", kind("gossip", mode="push")], ids=["async", "push"])
+def test_without_rounds_the_seconds_are_those_of_the_clock_and_no_test_waits_for_the_slowest(architecture):
+    seconds = {"client1": 1000, "client2": 10, "client3": 11, "client4": 12}
+    devices = {name: {"seconds": {"train2": each}} for name, each in seconds.items()}
+    options = {"rounds": 3, "validation": 0.2, "metric": "clients.loss"}
+    outcome = simulate(architecture, clock="virtual", devices=devices, **options)
+    # Updates arrive at 10, 11, 12, 20; 22, 24, 30, 33; 36, 40, 44, 48.
+    assert [row["total_seconds"] for row in rounds_of(outcome)] == pytest.approx([20, 33, 48], abs=0.05)
+    assert outcome.seconds == pytest.approx(48, abs=0.05)
+    # In `async`, 12 updates have arrived, and three further clients have a model.
+    assert outcome.total_bytes / MODEL_BYTES == (2 * 12 + 3 if architecture == "async" else 12)
+
+
+@pytest.mark.extra
+def test_the_clients_of_a_stack_share_its_time():
+    from torch import nn
+
+    model = nn.Sequential(nn.Flatten(), nn.Linear(64, 10))
+    run = federated.train(model, "digits", clients=4, rounds=1, stack=4, quiet=True)
+    account = StoredAccount.read(run.folder)
+    assert [account.links[f"client{i}", "server"] for i in (1, 2, 3, 4)] == [650 * 4] * 4
+    assert all(account.callees[f"client{i}"].by_phase["training"] > 0 for i in (1, 2, 3, 4))
+
+
+def round_decided_by(client, began):
+    return Period("round", began, 2.0, (Step(client, "training", 2.0),), "server/coordinator", sampled=True)
+
+
+def test_the_summary_says_if_the_slowest_client_explains_little():
+    rounds = [round_decided_by(f"client{i}", 2 * i) for i in range(1, 11)]
+    assert slowest_line(rounds).endswith("training; that is only 10.0% of the rounds' time")
+    assert slowest_line(rounds[:2]).endswith("training")
+
+
+def test_the_night_before_a_run_is_resumed_does_not_fill_the_timeline():
+    rounds = [round_decided_by("client1", began) for began in (0, 3, 50_000)]
+    assert sampled_window(StoredAccount(rounds)) == (0, 5)
