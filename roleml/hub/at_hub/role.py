@@ -265,7 +265,7 @@ class Hub(Role, Runnable):
         return number
 
     @Service(expand=True)
-    def set_notes(self, caller: RoleInstanceID, number: int, notes: list[str]) -> None:
+    def set_notes(self, caller: RoleInstanceID, number: int, notes: Any) -> None:
         """Keep the notes that a run's submitter has seen, for its report. No device gets them."""
         are_texts = isinstance(notes, list) and all(isinstance(note, str) for note in notes)
         self.require(are_texts, "'notes' is not a list of strings")
