@@ -73,9 +73,7 @@ class Outcome:
     @property
     def contributions(self) -> dict[str, int]:
         """The number of each client's updates that the rounds have merged, by the name of its actor."""
-        rows: Iterable[Mapping[str, Any]] = self.metrics
-        if not rows and self.run is not None and (self.run.folder / RECORD).exists():
-            rows = (entry.to_row() for entry in RecordReader(self.run.folder / RECORD).new())
+        rows = logged_rows(self)
         return count_contributions(rows)
 
     def to_json(self) -> str:
@@ -148,3 +146,10 @@ def _format_value(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.4f}"
     return str(value)
+
+
+def logged_rows(outcome: Outcome) -> Iterable[Mapping[str, Any]]:
+    """Return a run's logged metrics. A command does not keep them in memory, so they come from its record."""
+    if outcome.metrics or outcome.run is None or not (outcome.run.folder / RECORD).exists():
+        return outcome.metrics
+    return (entry.to_row() for entry in RecordReader(outcome.run.folder / RECORD).new())

@@ -17,7 +17,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.outcome import Outcome
+from roleml.experiments.outcome import Outcome, logged_rows
 from roleml.experiments.short_form.architecture import clients_of
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
@@ -572,7 +572,7 @@ def worst_clients_of(outcome: Outcome, notes: RunNotes) -> dict[str, str]:
     """Return the name of the client with the worst value of each metric in a run's result."""
     chosen = value_at(outcome.result, "round")
     step = chosen + 1 if isinstance(chosen, int) else None
-    actors = WorstClients(outcome.metrics).at(step)
+    actors = WorstClients(logged_rows(outcome)).at(step)
     return {metric: notes.name_of(actor) for metric, actor in actors.items()}
 
 

@@ -123,6 +123,11 @@ def test_names_work_in_the_option_devices_and_in_a_file_that_is_given_later():
     assert experiment.changed(devices={"east": "phone"}).devices == {"client1": "phone"}
 
 
+def test_the_command_train_names_the_worst_client(capsys):
+    assert main(["train", "visits.csv", "--model", "mlp", "--by", "clinic", "--rounds", "4"]) == 0
+    assert re.search(r"worst [\d.]+ \(north\)", capsys.readouterr().out)
+
+
 def test_the_command_data_counts_clients_from_one(capsys):
     assert main(["data", "visits.csv", "--clients", "3"]) == 0
     assert re.findall(r"(?m)^client\d", capsys.readouterr().out) == ["client1", "client2", "client3"]
