@@ -187,7 +187,7 @@ class Account:
     def _count_transfer(self, call: Call, sent: int, received: int) -> None:
         request = call.request
         if self.log is not None:
-            self.log.add_bytes(call.target, request.purpose, sent, received)
+            self.log.add_bytes((*call.target, call.channel), request.purpose, sent, received)
         if not request.purpose and call.target[0] != request.meter:
             self.add_bytes(call.scope, sent + received, received)
 
@@ -342,7 +342,7 @@ class Account:
             if not note.purpose and note.meter != sender:
                 self.add_bytes(None, nbytes, nbytes)
             if self.log is not None:
-                self.log.add_bytes(envelope.source, note.purpose, 0, nbytes)
+                self.log.add_bytes((*envelope.source, envelope.channel), note.purpose, 0, nbytes)
         if note.transfer:
             self._record_work(
                 envelope.source, (self.actor, ""), envelope.channel, note.purpose, note.transfer

@@ -11,7 +11,7 @@ import logging
 import math
 import random
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
@@ -82,8 +82,16 @@ class Device:
         return random.Random(f"{self.seed}/{purpose}")
 
 
-def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str], conductor: str | None = None) -> None:
-    """Log the patterns that give no actor its device, and the settings that cannot have an effect."""
+def warn_of_unmatched(
+    devices: Iterable[str],
+    actors: Sequence[str],
+    conductor: str | None = None,
+    name_of: Callable[[str], str] = str,
+) -> None:
+    """Log the patterns that give no actor its device, and the settings that cannot have an effect.
+
+    `name_of` returns the user's name for an actor.
+    """
     for pattern, own in _actors_by_pattern(devices, actors).items():
         given = keys_of(devices[pattern]) if isinstance(devices, Mapping) else {}
         speed = 1 if "seconds_per_sample" in given else given.get("speed", 1)
@@ -91,42 +99,51 @@ def warn_of_unmatched(devices: Iterable[str], actors: Sequence[str], conductor: 
         if not own and match_actors(actors, pattern):
             text = "has no effect, as an earlier pattern matches each of its actors; move it up"
         elif not own:
-            near = nearest(pattern, actors)
+            near = nearest(pattern, [*actors, *map(name_of, actors)])
             text = f"matches none of the {len(actors)} actors" + (f"; the nearest is {near}" if near else "")
         elif (max(speed) if isinstance(speed, Sequence) else speed) > 1:
             text = "has a speed above 1, which counts as 1; slow the other devices instead"
         elif own == [conductor] and given.keys() & set(RUNNING):
             text = "only matches the Conductor, which never crashes"
         if text is not None:
-            warn_once(logger, f"devices: {pattern!r} {text}")
+            warn_once(logger, f"devices: {_with_names(pattern, name_of)!r} {text}")
 
 
 def warn_of_unused(
-    devices: Mapping[str, Any], actors: Sequence[str], paced: Mapping[str, Collection[str]]
+    devices: Mapping[str, Any],
+    actors: Sequence[str],
+    paced: Mapping[str, Collection[str]],
+    name_of: Callable[[str], str] = str,
 ) -> None:
     """Log the settings that have slowed nothing in a run. `paced` has the handled channels by actor."""
     for pattern, own in _actors_by_pattern(devices, actors).items():
         if not own:
             continue
+        shown = _with_names(pattern, name_of)
         device, called = device_of(own[0], devices, 0), {each for name in own for each in paced.get(name, ())}
         if device.seconds_per_sample and TRAINED not in called:
             logger.warning(
                 "devices: 'seconds_per_sample' of %r slowed nothing: no handler of these actors has trained "
                 "on a known number of samples; your own handlers tell it with pace_training()",
-                pattern,
+                shown,
             )
         called.discard(TRAINED)
         if device.seconds_per_sample is None and device.speed < 1 and not called:
             text = "devices: 'speed' of %r slowed nothing: it slows handlers, not run(), and none has run"
-            logger.warning(text, pattern)
+            logger.warning(text, shown)
         if unused := [name for name in device.seconds if to_standardized_name(name) not in called]:
             logger.warning(
                 "devices: 'seconds' of %r slowed nothing for %s, which these actors never handled; %s. "
                 "Measurements, such as tests, take no simulated time",
-                pattern,
+                shown,
                 ", ".join(map(repr, unused)),
                 f"they handled {', '.join(sorted(called))}" if called else "none of their handlers ran",
             )
+
+
+def _with_names(pattern: str, name_of: Callable[[str], str]) -> str:
+    """Return a pattern such as "client1|client2" with the user's names, as in "north|south"."""
+    return "|".join(map(name_of, pattern.split("|")))
 
 
 def _actors_by_pattern(patterns: Iterable[str], actors: Sequence[str]) -> dict[str, list[str]]:

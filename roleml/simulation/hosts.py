@@ -96,7 +96,8 @@ class Hosts:
         every = experiment.configs(logger.warning)
         #: the names of all actors, in the order in which they start
         self.names = list(every)
-        warn_of_unmatched(experiment.devices, self.names, CONDUCTOR if experiment.conducted else None)
+        conductor = CONDUCTOR if experiment.conducted else None
+        warn_of_unmatched(experiment.devices, self.names, conductor, experiment.notes.name_of)
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
@@ -162,7 +163,10 @@ class Hosts:
                         unwritten, warnings = worker.ask("unwritten"), worker.ask("warnings")
                         self._stopped[worker] = Stopped(unwritten.get(), warnings.get())
                 if self._experiment.devices:
-                    warn_of_unused(self._experiment.devices, self.names, _merged(self._everywhere("paced")))
+                    paced = _merged(self._everywhere("paced"))
+                    warn_of_unused(
+                        self._experiment.devices, self.names, paced, self._experiment.notes.name_of
+                    )
                 reports = self._everywhere("reports") if self._record.folder else []
                 self._record.add_accounts(lambda known: chain(*self._everywhere("accounts", known)))
                 self._record.finish(self._grouping.without_groups(_merged(reports)))

@@ -174,3 +174,10 @@ def test_a_report_says_which_of_its_files_it_cannot_read_and_still_has_the_score
     write(folder)
     for expected in ("notes.json is damaged", "account.json is damaged", "test_accuracy"):
         assert expected in section(folder, "summary")
+
+
+def test_warnings_about_devices_have_the_names_of_clients(caplog):
+    devices = {"norht": {"latency_ms": 1}, "east": {"seconds": {"trian": 3}}}
+    federated.train("mlp", "visits.csv", by="clinic", rounds=1, devices=devices, quiet=True)
+    assert "the nearest is north" in caplog.text
+    assert "'seconds' of 'east' slowed nothing" in caplog.text

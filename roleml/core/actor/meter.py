@@ -44,6 +44,7 @@ class Meter(Scope):
         super().__init__(actor, "", actor, True, time.monotonic())
         self._role = str(role.id)
         self._rounds = 0
+        self._is_seamless = False
         self._ended_s = self.began_s
         self._read = Reading()
         self._measuring_s = 0.0
@@ -73,6 +74,7 @@ class Meter(Scope):
         with self._account.lock:
             self.restart_chain(self._ended_s if seamless and self._rounds else time.monotonic())
             self._rounds += 1
+            self._is_seamless = seamless
             self._measuring_s = 0.0
             self.sampled = self._rounds <= SAMPLED_ROUNDS or self._rounds.bit_count() == 1
 
@@ -90,6 +92,7 @@ class Meter(Scope):
             if account.log is not None:
                 chain = shorten_chain(steps_in(account.chain_of(self, self._ended_s)))
                 details = {"source": self._role, "number": number, "sent": nbytes, "sampled": self.sampled}
+                details["asynchronous"] = self._is_seamless
                 account.log.add_entry("round", self.began_s, seconds, chain, **details)
                 if self.sampled:
                     account.record_open_outages(self.began_s)

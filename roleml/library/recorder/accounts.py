@@ -46,6 +46,8 @@ class Period(NamedTuple):
     #: a round's number from 1, and whether its calls are in the sample; for a cut, whether it hits rounds
     number: int = 0
     sampled: bool = False
+    #: True for a round that waits for no particular client, as in `async`
+    asynchronous: bool = False
 
     @property
     def ended(self) -> float:
@@ -92,12 +94,13 @@ def is_valid_export(actor: str, export: Any) -> bool:
         for entry in export["entries"]:
             Period.parse(entry)
         for partner, row in export["partners"].items():
-            parse_name(partner)
+            for name in partner.split("/", 2):
+                parse_name(name)
             seconds = row.get("seconds", {})
             if not seconds.keys() <= set(PHASES):
                 return False
             amounts += [row["sent"], row["received"], row["measured"], *seconds.values()]
-            amounts += [row.get("calls", 0), row.get("longest_s", 0)]
+            amounts += [row.get("calls", 0), row.get("unanswered", 0), row.get("longest_s", 0)]
         for amount in amounts:
             parse_amount(amount)
         json.dumps(export)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -34,11 +34,13 @@ class Straggler:
 
 
 def decider_of(period: Period) -> str:
-    """Return the actor with the most time in a round's deciding chain, or "" if the round took no time.
+    """Return the actor with the most time in a round's deciding chain, or "" if it has waited for nobody.
 
     The wait for a processor that simulated clients share is nobody's time. The coordinator's own actor
     decides only if it has taken most of the round.
     """
+    if period.asynchronous:
+        return ""
     seconds: dict[str, float] = defaultdict(float)
     for step in period.steps:
         if step.actor and step.phase != QUEUED:
@@ -63,30 +65,53 @@ def stragglers_of(rounds: Sequence[Period]) -> list[Straggler]:
     return sorted(found.values(), key=lambda straggler: -straggler.seconds)
 
 
-def slowest_line(rounds: Sequence[Period], name_of: Callable[[str], str] = str) -> str:
+def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) -> str:
     """Return a text such as "client3 decided 4 of 4 rounds: 77 s uploading, 0.3 s training", or "".
 
     The times are means over the rounds that this actor has decided. `name_of` gives an actor's label.
     """
+    rounds = account.rounds
+    if any(period.asynchronous for period in rounds):
+        return _slowest_callee_line(account, name_of)
     stragglers = stragglers_of(rounds)
     if not stragglers:
         return ""
     slowest = stragglers[0]
-    causes = []
-    for phase, seconds in sorted(slowest.by_phase.items(), key=lambda item: -item[1])[:_MOST_CAUSES]:
-        if seconds >= _SMALLEST_SHARE * slowest.seconds:
-            causes.append(f"{precise_duration(seconds / slowest.rounds)} {phase}")
-    share = f"{slowest.rounds} of {counted(len(rounds), 'round')}"
-    line = f"{name_of(slowest.actor)} decided {share}: {', '.join(causes)}"
+    causes = _main_causes({phase: seconds / slowest.rounds for phase, seconds in slowest.by_phase.items()})
+    line = f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), 'round')}: {causes}"
     total_s = sum(period.seconds for period in rounds)
     if slowest.seconds < _TELLING_SHARE * total_s:
         line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"
+    callees = account.callees
+    late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
+    if late != slowest.actor and callees[late].unanswered > callees[late].calls / 2:
+        calls = counted(callees[late].calls, "call")
+        line += f"; {name_of(late)} missed {callees[late].unanswered} of {calls}"
     return line
+
+
+def _slowest_callee_line(account: StoredAccount, name_of: Callable[[str], str]) -> str:
+    """Describe the actor whose calls take longest, for a run whose rounds no client decides."""
+    callees = account.callees
+    actor = max(sorted(callees), key=lambda name: callees[name].own_s, default=None)
+    if actor is None or not callees[actor].own_s:
+        return ""
+    causes = _main_causes(callees[actor].own_means())
+    return f"{name_of(actor)} takes longest for a turn: {causes}; rounds wait for no particular client"
+
+
+def _main_causes(by_phase: Mapping[str, float]) -> str:
+    """Format the longest of some phases with their seconds, as in "77 s uploading, 0.3 s training"."""
+    least_s = _SMALLEST_SHARE * sum(by_phase.values())
+    longest = sorted(by_phase.items(), key=lambda item: -item[1])[:_MOST_CAUSES]
+    return ", ".join(
+        f"{precise_duration(seconds)} {phase}" for phase, seconds in longest if seconds >= least_s
+    )
 
 
 def slowest_in(folder: Path) -> str:
     """Return the `slowest_line` of a stored run, with the user's names for the clients."""
     try:
-        return slowest_line(StoredAccount.read(folder).rounds, RunNotes.read(folder).name_of)
+        return slowest_line(StoredAccount.read(folder), RunNotes.read(folder).name_of)
     except (OSError, ValueError) as error:  # the run's other results are still worth a summary
         return f"unknown: {error}"

@@ -214,7 +214,8 @@ def _participation_html(run: Run) -> str:
         clock = " Times are simulated."
     note = (
         '<p class="faint">The slowest roles come first. The times are those that the roles have logged, '
-        "without transfers. Asked: number of rounds in which the "
+        "without transfers, and also of work that came too late or was cancelled. "
+        "Asked: number of rounds in which the "
         f"role was selected. Missing: number of these in which it logged nothing.{clock}</p>"
     )
     if not rows:
@@ -335,6 +336,8 @@ def _actors_html(run: Run) -> str:
         note = f'<p class="faint">Shown: {shown}, those with failures and those that sent most.</p>'
     if not rows:
         return ""
+    if run.description and run.description.resumed:
+        note += '<p class="faint">This table and the calls between roles count since the run was resumed.</p>'
     return table(heads, rows, numbers={4, 5}, texts={6}) + note
 
 

@@ -19,6 +19,7 @@ from roleml.shared.units import counted, precise_duration, size, unit_for
 #: The number of cells in a row of the timeline. It bounds the page's size.
 CELLS = 500
 MOST_CALLEES = 10
+MOST_CHANNELS = 4
 MOST_ROUNDS = 5
 _BINS = 30
 #: A chain shows the steps that have at least this share of their round.
@@ -99,12 +100,12 @@ def time_spent_html(run: Run) -> str:
     """Render the slowest actors, the chains of the longest rounds, and the cost of measuring, or ""."""
     account = run.account
     parts = []
-    slowest = slowest_line(account.rounds, run.notes.name_of)
+    slowest = slowest_line(account, run.notes.name_of)
     if slowest:
         parts.append(f"<p><b>Slowest:</b> {text(slowest)}.</p>")
     if any(times.longest_s for times in account.callees.values()):
         parts += [_distribution_html(run), _callees_html(run)]
-    if slowest:
+    if any(map(decider_of, account.rounds)):
         parts.append(_longest_rounds_html(run))
     if account.measured_bytes or account.measuring_s:
         parts.append(
@@ -134,13 +135,14 @@ def _distribution_html(run: Run) -> str:
     deciles = statistics.quantiles(seconds, n=10, method="inclusive")
     return (
         f'<div class="distribution c0">{histogram(bars)}<div class="seconds">{ticks}</div></div>'
-        f'<p class="faint">{len(seconds):,} actors by their own time for a call. The median is '
+        f'<p class="faint">{len(seconds):,} actors by their own time for one call of each channel. '
+        "The median is "
         f"{precise_duration(deciles[4])}, and nine of ten need at most {precise_duration(deciles[8])}.</p>"
     )
 
 
 def _callees_html(run: Run) -> str:
-    """Render the table of the slowest actors, with the mean time of a call in each phase."""
+    """Render the table of the slowest actors, with the mean time of each channel's calls by phase."""
     shown = {actor: run.account.callees[actor] for actor in slowest_first(run)[:MOST_CALLEES]}
     phases = [
         phase for phase in PHASES if any(times.by_phase.get(phase, 0) > 1e-6 for times in shown.values())
@@ -148,15 +150,21 @@ def _callees_html(run: Run) -> str:
     decided = {each.actor: each.rounds for each in stragglers_of(run.account.rounds)}
     rows = []
     for actor, times in shown.items():
-        means = [times.by_phase.get(phase, 0.0) / times.calls for phase in phases]
-        durations = map(precise_duration, [*means, times.longest_s])
-        rows.append([text(run.notes.name_of(actor)), str(times.calls), *durations])
-        if decided:
-            rows[-1].append(str(decided.get(actor, 0)))
-    heads = ["actor", "calls", *phases, "longest call"]
+        busiest = sorted(times.channels.items(), key=lambda item: -item[1].longest_s)[:MOST_CHANNELS]
+        for index, (channel, own) in enumerate(busiest):
+            means = own.means()
+            durations = [precise_duration(means[phase]) if phase in means else "" for phase in phases]
+            calls = str(own.calls)
+            if own.unanswered:
+                calls += f" ({own.unanswered} unanswered)"
+            label = f"{text(run.notes.name_of(actor))} <small>{text(channel)}</small>"
+            rows.append([label, calls, *durations, precise_duration(own.longest_s)])
+            if decided:
+                rows[-1].append("" if index else str(decided.get(actor, 0)))
+    heads = ["actor and channel", "calls", *phases, "longest call"]
     if decided:
         heads.append("rounds decided")
-    remark = "Mean times of the calls that each actor has got, without measurements."
+    remark = "Mean times of the answered calls, without measurements. An actor's calls can overlap."
     if QUEUED in phases:
         remark += " A call is queued while other calls use the processors."
     return f'{table(heads, rows)}<p class="faint">{remark}</p>'

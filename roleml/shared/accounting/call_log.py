@@ -10,23 +10,24 @@ from typing import Any
 from roleml.shared.accounting.notes import MEASUREMENT, Steps
 from roleml.shared.accounting.scopes import Call
 
-#: The number of partners with totals of their own. Further ones are added up, under an empty name.
-MOST_PARTNERS = 20_000
+#: The number of channels with totals of their own. Further ones are added up, under an empty name.
+MOST_PARTNERS = 50_000
 #: The sample has the first callees, and as many again that have decided a round.
 SAMPLED_CALLEES = 32
 #: the number of single calls and periods that an actor records
 MOST_SAMPLES = 5000
 #: the number of entries that an actor keeps for a recorder to fetch
 _MOST_ENTRIES = 20_000
+_OTHERS = ("", "", "")
 
 
 class _Totals:
-    """The sums over the calls of one role of another actor, and over the events exchanged with it."""
+    """The sums over the calls or events of one channel of another actor. `seconds` has answered calls."""
 
-    __slots__ = ("calls", "longest_s", "measured", "received", "seconds", "sent")
+    __slots__ = ("calls", "longest_s", "measured", "received", "seconds", "sent", "unanswered")
 
     def __init__(self) -> None:
-        self.calls = self.sent = self.received = self.measured = 0
+        self.calls = self.unanswered = self.sent = self.received = self.measured = 0
         self.longest_s = 0.0
         self.seconds: defaultdict[str, float] = defaultdict(float)
 
@@ -44,7 +45,7 @@ class CallLog:
         self.measuring_s = 0.0
         self._most_outside_rounds = most_outside_rounds
         self._epoch_s = time.time() - time.monotonic()
-        self._totals: dict[tuple[str, str], _Totals] = {}
+        self._totals: dict[tuple[str, str, str], _Totals] = {}
         self._entries: deque[dict[str, Any]] = deque(maxlen=_MOST_ENTRIES)
         self._count = self._samples = self._outages = 0
         #: the actors whose calls are in the sample
@@ -66,21 +67,21 @@ class CallLog:
         self._samples += 1
         return True
 
-    def totals_of(self, partner: tuple[str, str]) -> _Totals:
-        """Return the totals for a role of another actor."""
+    def totals_of(self, partner: tuple[str, str, str]) -> _Totals:
+        """Return the totals for a channel, given as its actor, role and name."""
         totals = self._totals.get(partner)
         if totals is None:
             if len(self._totals) >= MOST_PARTNERS:
-                partner = ("", "")
+                partner = _OTHERS
             totals = self._totals.setdefault(partner, _Totals())
         return totals
 
-    def add_bytes(self, partner: tuple[str, str], purpose: int, sent: int, received: int) -> None:
-        """Count the payloads that this actor has sent to a role, and received from it."""
-        totals = self.totals_of(partner)
+    def add_bytes(self, partner: tuple[str, str, str], purpose: int, sent: int, received: int) -> None:
+        """Count the payloads that this actor has sent to a channel, and received from it."""
         if purpose:
-            totals.measured += sent + received
+            self.totals_of(_OTHERS).measured += sent + received
         else:
+            totals = self.totals_of(partner)
             totals.sent += sent
             totals.received += received
 
@@ -88,12 +89,15 @@ class CallLog:
         """Add the times of a call to its callee's totals, and the call to the sample if it belongs there."""
         if call.request.sampled:
             self.add_sample(call)
-        if call.request.purpose == MEASUREMENT:
+        if call.request.purpose == MEASUREMENT or call.is_control:
             return
-        totals = self.totals_of(call.target)
-        totals.calls += not call.is_control
+        totals = self.totals_of((*call.target, call.channel))
+        totals.calls += 1
         totals.longest_s = max(totals.longest_s, call.ended_s - call.began_s)
-        call.add_seconds_to(totals.seconds)
+        if call.reply is None:
+            totals.unanswered += 1
+        else:
+            call.add_seconds_to(totals.seconds)
 
     def add_sample(self, call: Call) -> None:
         """Record a single call that has ended."""
@@ -140,6 +144,7 @@ class CallLog:
             }
             if with_times:
                 row |= {"calls": totals.calls, "longest_s": totals.longest_s, "seconds": dict(totals.seconds)}
+                row["unanswered"] = totals.unanswered
             partners["/".join(partner)] = row
         found = {"process": self.process, "partners": partners, "count": 0, "entries": [], "measuring_s": 0.0}
         if with_times:

@@ -93,7 +93,7 @@ def test_the_summary_names_the_planted_straggler_and_its_cause(architecture, fau
 @pytest.mark.parametrize(
     ("options", "line"),
     [
-        ({"enough": 2}, "client2 decided 2 of 2 rounds: 20 s training"),
+        ({"enough": 2}, "client2 decided 2 of 2 rounds: 20 s training; client3 missed 2 of 2 calls"),
         ({"deadline_s": 35}, "client4 decided 2 of 2 rounds: 35 s without an answer"),
     ],
 )
@@ -148,6 +148,7 @@ def test_without_rounds_the_seconds_are_those_of_the_clock_and_no_test_waits_for
     # Updates arrive at 10, 11, 12, 20; 22, 24, 30, 33; 36, 40, 44, 48.
     assert [row["total_seconds"] for row in rounds_of(outcome)] == pytest.approx([20, 33, 48], abs=0.05)
     assert outcome.seconds == pytest.approx(48, abs=0.05)
+    assert "slowest: client1 takes longest for a turn: 48 s without an answer" in outcome.summary()
     # In `async`, 12 updates have arrived, and three further clients have a model.
     assert outcome.total_bytes / MODEL_BYTES == (2 * 12 + 3 if architecture == "async" else 12)
 
@@ -169,10 +170,33 @@ def round_decided_by(client, began):
 
 def test_the_summary_says_if_the_slowest_client_explains_little():
     rounds = [round_decided_by(f"client{i}", 2 * i) for i in range(1, 11)]
-    assert slowest_line(rounds).endswith("training; that is only 10.0% of the rounds' time")
-    assert slowest_line(rounds[:2]).endswith("training")
+    assert slowest_line(StoredAccount(rounds)).endswith("training; that is only 10.0% of the rounds' time")
+    assert slowest_line(StoredAccount(rounds[:2])).endswith("training")
 
 
 def test_the_night_before_a_run_is_resumed_does_not_fill_the_timeline():
     rounds = [round_decided_by("client1", began) for began in (0, 3, 50_000)]
     assert sampled_window(StoredAccount(rounds)) == (0, 5)
+
+
+@pytest.mark.parametrize("architecture", ["async", "gossip"])
+def test_other_channels_and_cancelled_calls_do_not_dilute_the_time_of_a_training(architecture):
+    devices = {"client3": {"seconds": {"train2": 25}}, "client.*": {"seconds": {"train2": 10}}}
+    outcome = simulate(architecture, clock="virtual", devices=devices)
+    slow = StoredAccount.read(outcome.run.folder).callees["client3"]
+    assert slow.own_means()["training"] == pytest.approx(25, abs=0.05)
+    assert "slowest: client3 " in outcome.summary()
+
+
+def test_an_outage_explains_a_missed_deadline():
+    devices = {"client3": {"online": [[0, 0.5], [400, None]], "seconds": {"train2": 1}}}
+    outcome = simulate("server", clock="virtual", devices=devices, deadline_s=30)
+    assert "client3 decided 2 of 2 rounds: 30 s offline" in outcome.summary()
+
+
+def test_the_cost_of_a_resumed_run_has_the_time_of_all_rounds():
+    devices = {"client.*": {"seconds": {"train2": 10}}}
+    options = {"clients": 2, "clock": "virtual", "devices": devices, "checkpoint": "saved", "quiet": True}
+    federated.train("mlp", "digits", rounds=2, **options)
+    resumed = federated.train("mlp", "digits", rounds=3, resume=True, **options)
+    assert "sent, 30.0 s in all rounds; since resuming, 10.0 s simulated" in str(resumed)
