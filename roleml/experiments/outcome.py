@@ -62,9 +62,7 @@ class Outcome:
     @property
     def total_bytes(self) -> int | None:
         """The last logged value of the metric `total_bytes`, the training's traffic, if any."""
-        rows: Iterable[Mapping[str, Any]] = self.metrics
-        if not rows and self.run is not None and (record := self.run.folder / RECORD).exists():
-            rows = (entry.values for entry in RecordReader(record).new())
+        rows = logged_rows(self)
         totals = [row[TOTAL_BYTES] for row in rows if isinstance(row.get(TOTAL_BYTES), int)]
         if not totals:
             return None

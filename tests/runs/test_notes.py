@@ -83,11 +83,13 @@ def test_classes_have_their_names_also_in_a_run_without_stored_notes():
     assert expected in section(run.folder, "classes")
 
 
-def test_the_worst_client_is_named_as_the_data_name_it():
+def test_the_worst_client_is_named_as_the_data_name_it(capsys):
     run = federated.train("mlp", "visits.csv", by="clinic", rounds=4, epochs=3, quiet=True)
     accuracies = [run.model.test(run.data.batches("test", client=name))["accuracy"] for name in CLINICS]
     worst = CLINICS[np.argmin(accuracies)]
     assert f"worst {min(accuracies):.3f} ({worst})" in str(run)
+    assert main("train visits.csv --model mlp --by clinic --rounds 4 --epochs 3".split()) == 0
+    assert f"worst {min(accuracies):.3f} ({worst})" in capsys.readouterr().out
     assert f"worst of 3: {min(accuracies):.4g} ({worst})" in section(run.folder, "summary")
     for part in ("curves", "architecture"):
         assert "west <b>" in section(run.folder, part)
@@ -121,11 +123,6 @@ def test_names_work_in_the_option_devices_and_in_a_file_that_is_given_later():
     experiment = experiment_of(model="mlp", data="visits.csv", by="clinic", devices={"north": "phone"})
     assert experiment.config["experiment"]["devices"] == {"client2": "phone"}
     assert experiment.changed(devices={"east": "phone"}).devices == {"client1": "phone"}
-
-
-def test_the_command_train_names_the_worst_client(capsys):
-    assert main(["train", "visits.csv", "--model", "mlp", "--by", "clinic", "--rounds", "4"]) == 0
-    assert re.search(r"worst [\d.]+ \(north\)", capsys.readouterr().out)
 
 
 def test_the_command_data_counts_clients_from_one(capsys):
