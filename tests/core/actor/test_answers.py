@@ -54,9 +54,9 @@ def test_a_pending_reply_is_sent_before_the_transport_stops(actors: Actors) -> N
     actors.start("P", {"probe": probe})
     send = server._mailbox.server._answer_value
 
-    def late(envelope, value):
+    def late(*arguments):
         time.sleep(1)  # the handler is done, so stop() continues, but this thread is slow
-        send(envelope, value)
+        send(*arguments)
 
     server._mailbox.server._answer_value = late
     slow.gate.open()
