@@ -38,6 +38,8 @@ SHORT_NAMES: dict[str, str] = {
     "trees": "roleml.library.trees.forest.Forest",
     "lenet5": "roleml.library.models.zoo.lenet_5.LeNet5Model",
     "torch-module": "roleml.library.models.torch.wrapped.ModuleModel",
+    "lightning-module": "roleml.library.models.lightning.LightningModel",
+    "keras-model": "roleml.library.models.keras.KerasModel",
     "pretrained": "roleml.library.models.torch.pretrained.PretrainedModel",
     "estimator": "roleml.library.models.estimators.EstimatorModel",
     "safetensors": "roleml.library.models.saving.write_safetensors",

@@ -20,6 +20,7 @@ from hypothesis import settings
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
 EXTRA += ["datasets", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
+EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
 # Failed assertions in these modules also show their values.

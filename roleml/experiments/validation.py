@@ -66,6 +66,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     # a complete configuration needs no NumPy
     from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
+    from roleml.experiments.short_form.frameworks import framework_warnings
     from roleml.experiments.short_form.stack import check_stack
     from roleml.experiments.short_form.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
@@ -98,6 +99,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             partial = make_algorithm(description.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, description, model)]
             warnings += loss_warnings(plan, description, model)
+            warnings += framework_warnings(plan, model)
     return Validated(experiment.as_validated(description), plan, model, partial, check_warnings, warnings)
 
 
@@ -111,6 +113,7 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     """
     from roleml.experiments.checks.trial import try_model_on_cpu
     from roleml.experiments.short_form.expansion import planning
+    from roleml.experiments.short_form.frameworks import framework_warnings
 
     short = experiment.short
     description = experiment.description
@@ -129,7 +132,9 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
         _check_roles(experiment.with_config(config), short)
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
-            try_model_on_cpu(plan, description, None if short.get("roles") else sample)
+            model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
+            for text in framework_warnings(plan, model):
+                logger.warning("%s", text)
     _log_leaks(sample)
     return experiment.as_validated()
 

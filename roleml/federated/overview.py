@@ -32,6 +32,7 @@ from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
+from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
@@ -142,7 +143,7 @@ class Overview:
         scales = getattr(self.model, "scales_target", None)
         if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
             return
-        if self.plan.is_raw:
+        if self.plan.is_raw or self._model.element.get("class") == LIGHTNING:
             return
         arguments = self._model.element.get("constructor_args", {})
         if scales and self.plan.earlier is None:
@@ -301,10 +302,14 @@ class Overview:
             yield f"trained by {_display_name(options.fit)}"
         if options.evaluate:
             yield f"tested by {_display_name(options.evaluate)}"
+        batches = f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
+        if self._model.element.get("class") in (LIGHTNING, KERAS):
+            yield from (self.model.describe_training(), batches)
+            return
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
             yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
-        yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
+        yield batches
         loss = getattr(self.model, "criterion", None)
         if loss is not None and "failure" not in trial_findings(self._model.element):
             yield getattr(loss, "__name__", type(loss).__name__)

@@ -131,4 +131,5 @@ def _content(value: Any) -> Iterator[bytes]:
         yield f"{array.shape}{some.tolist() if array.dtype.hasobject else ''}".encode(errors="replace")
         yield b"" if array.dtype.hasobject else some.tobytes()
     else:
-        yield re.sub(r" at 0x[0-9a-fA-F]+", "", repr(value)).encode(errors="replace")
+        # an address differs between instances, and so does the number in a name of Keras, as in sequential_2
+        yield re.sub(r" at 0x[0-9a-fA-F]+|_\d+(?=, built=\w+>$)", "", repr(value)).encode(errors="replace")

@@ -17,6 +17,7 @@ from roleml.library.data.strings import some
 from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
+from roleml.library.models.frameworks import KERAS, TORCH_WRAPPERS
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.scores import SCORES
 from roleml.shared.errors import option_error
@@ -53,19 +54,19 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
     return model
 
 
-def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) -> None:
-    """Build a training's model on the CPU, and raise ValueError if the options do not fit it.
+def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) -> Any:
+    """Build and return a training's model on the CPU. Raise ValueError if the options do not fit it.
 
     This is for runs that may take place on other machines, so the option `device` is ignored. Trees are
     skipped, and so are pretrained models, which would have to be downloaded.
     """
     model = description.model
     if model is None or model.element.get("class") in ("pretrained", "trees"):
-        return
+        return None
     arguments = dict(model.element.get("constructor_args") or {})
     arguments.pop("device", None)
     on_cpu = replace(model, element={**model.element, "constructor_args": arguments})
-    try_model(plan, replace(description, model=on_cpu), data)
+    return try_model(plan, replace(description, model=on_cpu), data)
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:
@@ -144,9 +145,14 @@ def label_warnings(plan: Plan, description: Description, model: Any) -> Iterator
     if data is None or plan.schema.task != "classification":
         return
     classes = list(plan.schema.classes)
-    if description.model is None or description.model.element.get("class") != "torch-module":
+    if description.model is None or description.model.element.get("class") not in (*TORCH_WRAPPERS, KERAS):
         return
-    if plan.options.script or plan.earlier or "classes" in plan.given or not model.has_scores:
+    if (
+        plan.options.script
+        or plan.earlier
+        or "classes" in plan.given
+        or not getattr(model, "has_scores", True)
+    ):
         return
     if not all(map(str.isdecimal, classes)):
         return

@@ -28,11 +28,7 @@ def with_raw_batch_options(plan: Plan, module: Any) -> Plan:
     """
     data = plan.data
     assert data is not None
-    assumed: dict[str, Any] = {}
-    if data.source.batch_size and "batch_size" not in plan.given:
-        assumed["batch_size"] = data.source.batch_size
-    if any(dataset.drop_last for dataset in data.source.datasets.each) and "drop_last" not in plan.given:
-        assumed["drop_last"] = True
+    assumed = _loader_options(plan, data)
     if not plan.given.keys() & {"columns", "target"}:
         layout = data.source.datasets.layout
         inputs, targets = _guess_inputs_and_targets(data, module, plan.options.loss)
@@ -41,6 +37,24 @@ def with_raw_batch_options(plan: Plan, module: Any) -> Plan:
     if not assumed:
         return plan
     return plan.assuming(**assumed)
+
+
+def with_loader_options(plan: Plan) -> Plan:
+    """Return `plan` with the `batch_size` and `drop_last` of the user's DataLoader, unless they are set."""
+    if plan.data is None:
+        return plan
+    return plan.assuming(**_loader_options(plan, plan.data))
+
+
+def _loader_options(plan: Plan, data: Data) -> dict[str, Any]:
+    """Return those of the loader's `batch_size` and `drop_last` that the user has not set as options."""
+    datasets = getattr(data.source.datasets, "each", ())  # a stream has none
+    assumed: dict[str, Any] = {}
+    if data.source.batch_size and "batch_size" not in plan.given:
+        assumed["batch_size"] = data.source.batch_size
+    if any(dataset.drop_last for dataset in datasets) and "drop_last" not in plan.given:
+        assumed["drop_last"] = True
+    return assumed
 
 
 def _guess_inputs_and_targets(data: Data, module: Any, loss_option: Any) -> tuple[Keys, Keys]:

@@ -8,15 +8,19 @@ them, on the raw ones.
 
 from __future__ import annotations
 
+import sys
 from enum import IntEnum
 from typing import Any
 
-from roleml.experiments.short_form.batch_fields import with_raw_batch_options
+from roleml.experiments.short_form.batch_fields import with_loader_options, with_raw_batch_options
+from roleml.experiments.short_form.frameworks import trains_with_lightning
 from roleml.experiments.short_form.label_options import loss_needs_signed_labels, with_label_options
 from roleml.experiments.short_form.models import model_of, module_of, trial_findings
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.tables.source import TableSource
+from roleml.library.models.arrays import leaves
+from roleml.library.models.frameworks import LIGHTNING_PACKAGES, is_data_module
 from roleml.shared.named import with_objects
 
 
@@ -43,6 +47,8 @@ def adapt_data_to_model(plan: Plan) -> Plan:
     if options.model is None or options.data is None or isinstance(with_objects(options.data), Data):
         return plan
     plan = with_label_options(plan)
+    if _has_data_modules(with_objects(options.data)):
+        plan = with_loader_options(plan)
     data = plan.data
     if data is None or not _may_need_raw_batches(plan, data):
         return plan
@@ -55,6 +61,11 @@ def adapt_data_to_model(plan: Plan) -> Plan:
         if loss_needs_signed_labels(plan, data):
             return _switch_to_raw_batches(plan, module)
         return _choose_format_by_trial(plan, data, module)
+
+
+def _has_data_modules(source: Any) -> bool:
+    """Tell whether the option `data` is a `LightningDataModule`, or has one for each client."""
+    return is_data_module(next(leaves(source), None))
 
 
 def _choose_format_by_trial(plan: Plan, data: Data, module: Any) -> Plan:
@@ -122,6 +133,8 @@ def _may_need_raw_batches(plan: Plan, data: Data) -> bool:
     if options.raw is False or options.script or source.files or source.labels is None:
         return False
     is_plain_array = source.labels.ndim == 1 and source.datasets is None and options.loss is None
+    if is_plain_array and not sys.modules.keys().isdisjoint(LIGHTNING_PACKAGES):
+        is_plain_array = not trains_with_lightning(plan, module_of(plan))  # it has its own loss
     return _is_tokenized_table(data) or not (is_plain_array or isinstance(source, TableSource))
 
 

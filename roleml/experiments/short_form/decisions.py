@@ -18,6 +18,7 @@ from roleml.core.logs import warn_once
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.runs.compat import has_first_guesses
 from roleml.runs.json_values import plain
 from roleml.runs.resuming import Saved
@@ -54,7 +55,8 @@ class Decisions:
     options: Mapping[str, Any] | None = None
     #: the options of the data that have followed from the model and the loss
     assumed: Mapping[str, Any] | None = None
-    #: the scale of the model's outputs, the findings of its trial, and the frozen weights that change
+    #: the scale of the model's outputs, the findings of its trial, and the frozen weights that change;
+    #: for Lightning and Keras also the `framework`, and the `max_epochs` with which schedulers have begun
     model_arguments: Mapping[str, Any] = field(default_factory=dict)
     #: the `schema` and the `parts` of the data: see `roleml.library.data.decisions`
     data: Mapping[str, Any] | None = None
@@ -120,6 +122,11 @@ class Decisions:
         It is False for a resumed run, which keeps the choice with which it began.
         """
         return "scale" not in self.model_arguments and not self.has_first_guesses
+
+    @property
+    def began_without_framework(self) -> bool:
+        """True for a resumed run whose model was not trained by the loop of Lightning or Keras."""
+        return bool(self.model_arguments) and "framework" not in self.model_arguments
 
     def write(self, folder: Path) -> None:
         """Write `decisions.json` into a folder of checkpoints, replacing any earlier file."""
@@ -239,7 +246,11 @@ def _guessed_model_arguments(description: Description) -> dict[str, Any]:
     if description.model is None:
         return {}
     arguments = description.model.element.get("constructor_args") or {}
-    return {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
+    guessed = {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
+    wrapper = description.model.element.get("class")
+    if wrapper in (LIGHTNING, KERAS):
+        guessed |= {"framework": wrapper, "max_epochs": arguments.get("max_epochs")}
+    return guessed
 
 
 def _decisions_about_data(read_options: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from roleml.library.algorithms import make_algorithm
 from roleml.library.data.options import listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.strings import some
+from roleml.library.models.frameworks import KERAS, TORCH_WRAPPERS
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.library.rounds.scores import OF_NUMBERS, SCORES
 from roleml.library.updates.pipeline import Pipeline
@@ -75,9 +76,14 @@ def summary_scores(schema: Schema, model_class: str, scores: Sequence[str]) -> l
 
     Without the data, a summary needs this score for the trivial baseline and the rare classes.
     """
-    has_probabilities = model_class in ("mlp", "lenet5", "torch-module", "pretrained", "trees") or bool(
-        scores
-    )
+    has_probabilities = model_class in (
+        "mlp",
+        "lenet5",
+        *TORCH_WRAPPERS,
+        KERAS,
+        "pretrained",
+        "trees",
+    ) or bool(scores)
     has_few_classes = 0 < len(schema.classes) <= _MOST_SUMMARISED_CLASSES
     if has_probabilities and has_few_classes and set(scores).isdisjoint(("confusion", *OF_NUMBERS)):
         return ["confusion"]

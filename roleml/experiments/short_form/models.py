@@ -15,6 +15,11 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.experiments.short_form.frameworks import (
+    check_keras_options,
+    trains_with_keras,
+    trains_with_lightning,
+)
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
 from roleml.experiments.short_form.unit_guesses import predicts_unscaled_target, scales_own_outputs
@@ -24,14 +29,23 @@ from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.elements import build_model, is_instance_by_name, with_restoring
+from roleml.library.models.frameworks import (
+    KERAS,
+    LIGHTNING,
+    TORCH_WRAPPERS,
+    is_built_model,
+    is_keras_model,
+    is_of_unsupported_framework,
+)
 from roleml.library.models.frozen import changed_frozen_error
+from roleml.library.models.keras_copies import Blueprint
 from roleml.library.models.name_advice import model_name_advice
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
-from roleml.shared.named import Named, with_objects
+from roleml.shared.named import Named, for_pickling, with_objects
 
 Config = dict[str, Any]
 
@@ -47,8 +61,8 @@ _INPUT_PARAMETERS = "inputs in_features n_features num_features input_dim".split
 def model_of(plan: Plan) -> Config:
     """Return the configuration (`class`, `constructor_args`) that builds the model of a training.
 
-    The option `model` may name a built-in model, a torch module, a scikit-learn estimator, a pretrained model
-    of Hugging Face, or a class with RoleML's model methods.
+    The option `model` may name a built-in model, a torch module, a model of Lightning or Keras, a
+    scikit-learn estimator, a pretrained model of Hugging Face, or a class with RoleML's model methods.
 
     Raises:
         ValueError, TypeError: the model is unknown, or does not fit the data or the other options.
@@ -84,10 +98,12 @@ def model_of(plan: Plan) -> Config:
         raise
     if isinstance(definition, type) and issubclass(definition, TrainableModel):
         return _trainable_model_config(plan, definition)
-    if _has_texts(plan) and not hasattr(definition, "get_params"):
+    if is_of_unsupported_framework(definition):
+        raise _unsupported_model_error(definition)
+    if _has_texts(plan) and not hasattr(definition, "get_params") and not is_keras_model(definition):
         return _pretrained_config(plan, module=name)
     arguments: Config = {}
-    if callable(definition) and not is_instance_by_name(definition, "torch.nn", "Module"):
+    if callable(definition) and not is_built_model(definition):
         arguments = _factory_arguments(plan, definition)
         example = build_model({"class": definition, "constructor_args": with_objects(arguments)})
     else:
@@ -96,14 +112,24 @@ def model_of(plan: Plan) -> Config:
     wrapper_args = {}
     if arguments:
         wrapper_args = {"arguments": arguments}
+    if trains_with_keras(plan, example):
+        return _keras_config(plan, example, wrapper_args)
+    if trains_with_lightning(plan, example):
+        return _lightning_config(plan, example, wrapper_args)
     if is_instance_by_name(example, "torch.nn", "Module"):
         return _torch_module_config(plan, example, wrapper_args)
     if is_instance_by_name(example, "sklearn.base", "BaseEstimator"):
         return _estimator_config(plan, example, wrapper_args)
-    raise option_error(
+    raise _unsupported_model_error(example)
+
+
+def _unsupported_model_error(model: Any) -> Exception:
+    """Build the error for a class or an object that RoleML cannot train, such as a Flax module."""
+    cls = model if isinstance(model, type) else type(model)
+    return option_error(
         "model",
-        f"is a {type(example).__qualname__}; use a torch module, an estimator, or a class "
-        "with train, test, get_params and set_params",
+        f"is a {cls.__qualname__}; use a torch module, a Keras model, an estimator, or a class with train, "
+        "test, get_params and set_params. The example examples/flax_model.py has such a class for Flax",
         TypeError,
     )
 
@@ -122,11 +148,11 @@ def module_of(plan: Plan) -> Any:
         return None
     if (isinstance(model, type) and issubclass(model, TrainableModel)) or _has_texts(plan):
         return None
-    if callable(model) and not is_instance_by_name(model, "torch.nn", "Module"):
+    if callable(model) and not is_built_model(model) and not is_of_unsupported_framework(model):
         model = build_model(
             {"class": model, "constructor_args": with_objects(_factory_arguments(plan, model))}
         )
-    if not is_instance_by_name(model, "torch.nn", "Module"):
+    if not is_instance_by_name(model, "torch.nn", "Module") or trains_with_keras(plan, model):
         return None
     return model
 
@@ -137,7 +163,7 @@ def trial_findings(model: Mapping[str, Any] | None) -> Config:
     For example, `{"accuracy": False}` means that no accuracy can be computed; `findings_of` has all keys. The
     result is empty if nothing was unusual, or if the model is not a torch module.
     """
-    if model is None or model["class"] != "torch-module":
+    if model is None or model["class"] not in TORCH_WRAPPERS:
         return {}
     return dict(value_at(model, "constructor_args", "trial") or {})
 
@@ -148,6 +174,37 @@ def _unknown_model_error(plan: Plan) -> Exception:
     return option_error("model", f"is {name!r}, which is unknown; {model_name_advice(name, plan.folder)}")
 
 
+def _keras_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+    """Return the configuration of the model that wraps a Keras model, of which `example` is an instance."""
+    check_keras_options(plan)
+    _refuse_texts(plan)
+    arguments = {"module": plan.options.model, **wrapper_args, "shape": list(plan.schema.shape)}
+    if plan.data is not None and plan.data.sample(1)[0].dtype.kind in "iu":
+        arguments["dtype"] = "int64"
+    factory = as_definition(plan.options.model)
+    if factory is example:
+        for_pickling.register(type(example), Blueprint)  # for workers
+    else:
+        factory_args = with_objects(wrapper_args.get("arguments", {}))
+        second = build_model({"class": factory, "constructor_args": factory_args})
+        if second is example or set(map(id, second.weights)) & set(map(id, example.weights)):
+            arguments["copies"] = True
+    return {"class": KERAS, "constructor_args": arguments | _task_arguments(plan) | _training_arguments(plan)}
+
+
+def _lightning_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+    """Return the configuration of the model that wraps a `LightningModule`, such as `example`."""
+    stored = plan.decisions.model_arguments
+    max_epochs = stored.get("max_epochs") or plan.options.rounds * plan.options.epochs
+    arguments = _module_arguments(plan, example, {**wrapper_args, "max_epochs": max_epochs}, LIGHTNING)
+    config: Config = {"class": LIGHTNING, "constructor_args": arguments | _training_arguments(plan)}
+    if _sample_arguments(plan) is None:
+        changing = stored.get("changing", _rehearse_training(plan, config, example))
+        if changing:
+            config["constructor_args"]["changing"] = changing
+    return config
+
+
 def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     """Return the configuration of the model that wraps a user's torch module, after trying the module.
 
@@ -155,7 +212,7 @@ def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Conf
         example: an instance of the module.
         wrapper_args: `{"arguments": ...}` with the arguments that build the module, or an empty dict.
     """
-    arguments = _module_arguments(plan, example, wrapper_args)
+    arguments = _module_arguments(plan, example, wrapper_args, "torch-module")
     unscaled = {"class": "torch-module", "constructor_args": arguments | _training_arguments(plan)}
     if _sample_arguments(plan) is not None:  # the following steps were made with a sample
         return unscaled
@@ -188,11 +245,11 @@ def _torch_module_config(plan: Plan, example: Any, wrapper_args: Config) -> Conf
     return config
 
 
-def _module_arguments(plan: Plan, example: Any, wrapper_args: Config) -> Config:
+def _module_arguments(plan: Plan, example: Any, wrapper_args: Config, wrapper: str) -> Config:
     """Return the arguments for the wrapper of a torch module that follow from the data and a trial run.
 
     They include the input shape, the task, and whether to skip frozen weights. `example` is an instance of
-    the module, and `wrapper_args` are included in the result.
+    the module, and `wrapper_args` are included in the result. `wrapper` is the short name of the wrapper.
     """
     arguments = {
         "module": plan.options.model,
@@ -212,7 +269,9 @@ def _module_arguments(plan: Plan, example: Any, wrapper_args: Config) -> Config:
             findings = stored["trial"]
             tried_module = None
         else:
-            findings, tried_module = _try_module(plan, plan.data, arguments | _training_arguments(plan))
+            findings, tried_module = _try_module(
+                plan, plan.data, wrapper, arguments | _training_arguments(plan)
+            )
         if findings:
             arguments["trial"] = findings
         if _reuses_layers(plan, example, tried_module, wrapper_args.get("arguments", {})):
@@ -279,10 +338,10 @@ def _rehearse_training(plan: Plan, config: Config, example: Any) -> list[str]:
     return changing
 
 
-def _try_module(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]:
+def _try_module(plan: Plan, data: Data, wrapper: str, arguments: Config) -> tuple[Config, Any]:
     """Run a torch module and its loss on a few samples, and if that fails, on a full batch.
 
-    `arguments` are those of the model that wraps the module.
+    `wrapper` and `arguments` are the short name and the arguments of the model that wraps the module.
 
     Returns:
         The findings, such as `{"accuracy": False}`, and the module. The module is None if it was not tried,
@@ -304,9 +363,10 @@ def _try_module(plan: Plan, data: Data, arguments: Config) -> tuple[Config, Any]
         sample_count = min(batch_size, _TRIAL_SAMPLES)
     for size in dict.fromkeys((_unambiguous_batch_size(data, sample_count), batch_size)):
         try:
-            model = build_model(
-                {"class": "torch-module", "constructor_args": {**arguments, "sample": data.sample(size)}}
-            )
+            sample = data.sample(size)
+            model = build_model({"class": wrapper, "constructor_args": {**arguments, "sample": sample}})
+            if wrapper == LIGHTNING:
+                model.try_steps(sample, len(data.schema.classes))
         except (TypeError, ValueError) as error:
             failure = failure or error
             if isinstance(error, SwappedDimensionsError):

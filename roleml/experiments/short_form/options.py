@@ -34,8 +34,8 @@ class Training(DataOptions):
     model: Annotated[
         Any,
         Option(
-            "a torch module or scikit-learn estimator, its class or dotted name; a pretrained model, as "
-            "its name at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
+            "a model of torch, Lightning, Keras or scikit-learn, its class or dotted name; a pretrained "
+            "model, as its name at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
             group=HelpGroup.USUAL,
             in_tests="used",
         ),

@@ -15,6 +15,7 @@ from roleml.experiments.short_form.plan import Plan, SampleFormat
 from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import DIVISION, OF_FILES
+from roleml.library.models.frameworks import TORCH_WRAPPERS
 from roleml.shared.usage import CommandError
 
 #: the arguments for the wrapper of a torch module that depend on the data
@@ -51,7 +52,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):
             return None
     module_arguments = None
-    if stored.description["model"]["class"] == "torch-module":
+    if stored.description["model"]["class"] in TORCH_WRAPPERS:
         if stored.arguments.get("loss") != plan.options.loss:
             return None
         module_arguments = _trial_results(stored.arguments, plan)

@@ -18,6 +18,7 @@ from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.schema import Schema
 from roleml.library.models.elements import with_restoring
+from roleml.library.models.frameworks import KERAS, LIGHTNING, WRAPPERS
 from roleml.library.prediction.saved import MissingCodeError, model_element, predictor_of
 from roleml.library.rounds.scores import OF_NUMBERS, check_scores
 from roleml.library.updates.pipeline import read_steps
@@ -104,7 +105,9 @@ def _model_config(plan: Plan, stored: StoredModel) -> Config:
     element: Config = as_plain(model_element(stored.description["model"], model, model_args))
     arguments = element["constructor_args"]
     has_objects = with_objects(arguments) is not arguments
-    if element["class"] != "torch-module":
+    if element["class"] == LIGHTNING:
+        plan.refuse({"loss"}, "on a LightningModule, whose steps compute the loss")
+    elif element["class"] not in ("torch-module", KERAS):
         plan.refuse({"loss", "evaluate"} - stored.arguments.keys(), "on this model")
     for name in ("loss", "evaluate"):
         earlier = stored.arguments.get(name)
@@ -116,7 +119,7 @@ def _model_config(plan: Plan, stored: StoredModel) -> Config:
             arguments[name] = earlier
     if options.device is not None:
         arguments["device"] = options.device
-    if has_objects and element["class"] not in ("torch-module", "estimator", "pretrained"):
+    if has_objects and element["class"] not in (*WRAPPERS, "pretrained"):
         element = with_restoring(element, objects=True)
     return with_restoring(element, file=str(stored.file))
 

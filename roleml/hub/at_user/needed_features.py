@@ -8,6 +8,7 @@ from typing import Any
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in
+from roleml.library.models.frameworks import KERAS, LIGHTNING, TORCH_WRAPPERS
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
@@ -16,13 +17,15 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
     """Return the value of `Study.needs` for a complete configuration, and its short form if it has one."""
     roles = roles_in(config)
     models = [value_at(role, "impl", "model") for role in roles]
-    modules = [model for model in models if value_at(model, "class") == "torch-module"]
+    modules = [model for model in models if value_at(model, "class") in TORCH_WRAPPERS]
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "test_only": "tester" in map(class_of, roles),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
+        "Lightning": any(value_at(model, "class") == LIGHTNING for model in models),
+        "Keras": any(value_at(model, "class") == KERAS for model in models),
         "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
     }
     features = [feature for feature, needed in is_needed.items() if needed]

@@ -22,6 +22,7 @@ from typing import Any
 
 from roleml.hub.common.submission import name_of_weights
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.frameworks import is_keras_model
 from roleml.messaging.codec import Codec
 from roleml.messaging.exceptions import EncodeError
 from roleml.shared.named import for_pickling
@@ -68,7 +69,9 @@ def source_of_objects(objects: Mapping[str, Any]) -> tuple[str, dict[str, bytes]
     modules: set[str] = set()
     weights = {}
     for variable, value in objects.items():
-        if is_instance_by_name(value, "torch.nn", "Module"):
+        if is_keras_model(value):
+            value = _keras_blueprint(value)
+        elif is_instance_by_name(value, "torch.nn", "Module"):
             # it lets `for_pickling` include the hooks of gradients, and parameters that are views
             importlib.import_module("roleml.library.models.torch.copies")
         try:
@@ -90,6 +93,17 @@ def source_of_objects(objects: Mapping[str, Any]) -> tuple[str, dict[str, bytes]
         modules |= writer.modules
     imports = [f"import {module}" for module in sorted(modules)]
     return "\n".join([_HEAD, *imports, _HELPERS, *functions, ""]), weights
+
+
+def _keras_blueprint(model: Any) -> Any:
+    """Return a Keras model as readable data. Raise CommandError if it has bytecode, as that of a lambda."""
+    from roleml.library.models.keras_copies import Blueprint, copy_model  # needs NumPy
+
+    try:
+        copy_model(model, safe_mode=True)
+    except ValueError as error:
+        raise CommandError(str(error)) from error
+    return Blueprint(model, safe_mode=True)
 
 
 class _Writer:

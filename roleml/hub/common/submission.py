@@ -41,6 +41,8 @@ FEATURES = (
     "objects",
     "changing frozen weights",
     "shared layers",
+    "Lightning",
+    "Keras",
     "merger",
     "per_round",
     "enough",

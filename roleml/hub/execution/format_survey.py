@@ -19,12 +19,14 @@ from typing import Any, ClassVar
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
+from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.plan import Plan, SampleFormat
 from roleml.experiments.short_form.sample_format import format_of_sample, require_only_guesses
 from roleml.experiments.short_form.target_scaling import choose_output_scale
 from roleml.library.analytics.labels import LABELS, count_samples_by_label, label_terms, labels_in
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.data.schema import Schema
+from roleml.library.models.frameworks import KERAS, LIGHTNING
 
 _UNLISTED_CLASSES = "the names of the classes stay at this site; list all of them as 'classes'"
 
@@ -90,7 +92,8 @@ class FormatDescriber(TermClient):
                 "the run needs the means or categories of the data, which stay at this site; simulate it "
                 "with a sample first"
             )
-        if own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None:
+        has_scale = own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None
+        if has_scale and model_of(plan)["class"] not in (LIGHTNING, KERAS):
             raise ValueError("the mean of the target stays at this site; write 'scale_target: false'")
         if own.classes and not plan.options.classes:
             labels = plan.data.source.labels

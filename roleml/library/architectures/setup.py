@@ -9,6 +9,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.clients import ClientNames
+from roleml.library.models.frameworks import WRAPPERS
 from roleml.shared.named import UNSAVED, as_plain
 
 __all__ = ["ClientNames", "Setup"]
@@ -56,7 +57,7 @@ class Setup:
         if model_args:
             model = copy.deepcopy(role["impl"]["model"])
             arguments = model.setdefault("constructor_args", {})
-            if model["class"] in ("torch-module", "estimator"):  # these wrap the user's class
+            if model["class"] in WRAPPERS:
                 arguments = arguments.setdefault("arguments", {})
             arguments.update(as_plain(dict(model_args)))
             role["impl"] = {**role["impl"], "model": model}

@@ -14,6 +14,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
+from roleml.library.data.data_modules import loaders_of
 from roleml.library.data.folder_layout import PART_NAMES, PlacedFile, detect_splits, files_in
 from roleml.library.data.holdout import drop_samples_without_group_or_time
 from roleml.library.data.leaf import is_leaf, read_leaf
@@ -25,6 +26,7 @@ from roleml.library.data.sources import Piece, Source, extra
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
+from roleml.library.models.frameworks import is_data_module
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean, nearest
@@ -171,6 +173,8 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
             return
         refuse_column_rule(path)
         inner = [Piece(loaded, client, part)]
+    elif is_data_module(content):
+        inner = _pieces_of_data_module(piece, options)
     elif callable(content) and not hasattr(content, "__len__"):
         _check_function(content, part)
         if options.clients is None:
@@ -212,6 +216,19 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         return
     for each in inner:
         yield from _expand(each, options, warnings)
+
+
+def _pieces_of_data_module(piece: Piece, options: DataOptions) -> list[Piece]:
+    """Return the loaders of a `LightningDataModule`, without those that `test` or `validation` replace."""
+    loaders = loaders_of(piece.content)
+    if piece.part is not None:
+        if piece.part not in loaders:
+            raise ValueError(f"{type(piece.content).__name__} has no loader for the part {piece.part!r}")
+        return [piece._replace(content=loaders[piece.part])]
+    for split in ("validation", "test"):
+        if not isinstance(getattr(options, split), int | float | None):
+            loaders.pop(split, None)
+    return [Piece(loader, piece.client, split) for split, loader in loaders.items()]
 
 
 def _client_names(sources: Sequence[Any]) -> list[str]:
@@ -282,7 +299,7 @@ def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
             for entry in value.values()
         )
     is_dataset = hasattr(value, "__len__") and not hasattr(value, "shape") and not isinstance(value, range)
-    return isinstance(value, os.PathLike) or is_frame(value) or is_dataset
+    return isinstance(value, os.PathLike) or is_frame(value) or is_dataset or is_data_module(value)
 
 
 def _length(x: Any) -> int:

@@ -23,6 +23,7 @@ from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
 from roleml.library.models.elements import build_model, is_instance_by_name
 from roleml.library.models.files import load_params, model_file
+from roleml.library.models.frameworks import KERAS, LIGHTNING, is_built_model
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.trees.forest import Forest
@@ -44,6 +45,11 @@ _WRAPPERS = {
         "module",
         "arguments shape dtype task outputs scale loss skip_frozen seed ignore_index trial",
     ),
+    LIGHTNING: (
+        "module",
+        "arguments shape dtype task outputs skip_frozen seed ignore_index trial max_epochs",
+    ),
+    KERAS: ("module", "arguments shape dtype task outputs loss"),
     "estimator": ("estimator", "arguments features task outputs scale classes standard seed"),
     "pretrained": ("module", "name task outputs rank layers max_tokens dtype images"),
 }
@@ -159,7 +165,7 @@ def _described_model(element: Mapping[str, Any]) -> Config:
     given = with_objects(arguments.get(key))
     if getattr(with_objects(arguments.get("loss")), "log_input", True) is False:
         arguments["loss"] = "mse"  # the outputs are the numbers themselves
-    if _is_module(given):
+    if _is_module(given) and found["class"] != KERAS:
         from roleml.library.models.torch.wrapped import Rescaled  # needs torch
 
         found["frozen"] = _frozen(given)
@@ -265,7 +271,7 @@ def model_element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str,
         return {"class": cls, "constructor_args": arguments | dict(model_args)}
     if model is None:
         model = _estimator_class(saved["arguments"][key])
-    elif _is_module(model):
+    elif is_built_model(model):
         arguments.pop("arguments", None)
     elif saved.get("unfitted"):
         arguments.pop("arguments", None)
@@ -276,7 +282,10 @@ def model_element(saved: Mapping[str, Any], model: Any, model_args: Mapping[str,
     default_loss = (arguments.get("trial") or {}).get("loss", "mse")
     if not re.fullmatch(r"[\w-]+", str(default_loss)):  # the model would import it
         raise ValueError("the stored model names code as its default loss, so RoleML has not written it")
-    if "loss" in arguments:
+    if cls == KERAS:
+        if not re.fullmatch(r"[\w-]+", str(arguments.get("loss"))):  # the model would import it
+            del arguments["loss"]
+    elif "loss" in arguments:
         arguments["loss"] = _LOSSES.get(str(arguments["loss"]).partition("#")[0].rpartition(".")[2], "mse")
     arguments["arguments"] = _completed(arguments.get("arguments") or {}, model_args)
     return {"class": cls, "constructor_args": {**arguments, key: model}}

@@ -114,7 +114,7 @@ class ModuleModel(SimpleTorchXYModel):
         Raises:
             TypeError, ValueError: the module does not fit the data.
         """
-        network = _build_or_copy_module(module, arguments or {}, copies=copies)
+        network = build_or_copy_module(module, arguments or {}, copies=copies)
         is_lazy = any(map(nn.parameter.is_lazy, chain(network.parameters(), network.buffers())))
         if is_lazy and (isinstance(sample, RawBatch) or (trial or {}).get("raw")):
             raise ValueError("the model has lazy layers, and the batches are raw; call it once with a batch")
@@ -473,7 +473,7 @@ class _Logits(nn.Module):
         return logits
 
 
-def _build_or_copy_module(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> nn.Module:
+def build_or_copy_module(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> nn.Module:
     """Return a torch module for one client. Raises ValueError if a needed copy fails.
 
     If `definition` is a module, it is copied. A class or function is called with `arguments`, and with

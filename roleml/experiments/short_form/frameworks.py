@@ -1,0 +1,165 @@
+"""The choice between a framework's own training loop and RoleML's loop for plain torch modules.
+
+A `LightningModule` is also a torch module, and so is a Keras model on the torch backend. RoleML's loop trains
+them, with a warning, if an option rules out their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from roleml.experiments.short_form.methods import method_of, takes_optimizer
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.algorithms import make_algorithm
+from roleml.library.data.data import not_warning
+from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.files import model_file
+from roleml.library.models.frameworks import is_keras_model, lightning_package_of, overrides_hook
+from roleml.library.models.keras import KerasModel, layers_of
+from roleml.shared.collections.nested import value_at
+from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
+
+#: the algorithms with hooks that need nothing of an optimiser but its steps
+_WITH_ANY_OPTIMIZER = ("fedprox", "scaffold", "ditto")
+
+
+def trains_with_lightning(plan: Plan, model: Any) -> bool:
+    """Tell whether the user's model is a `LightningModule` that Lightning's `Trainer` will train."""
+    return _has_training_step(plan, model) and _obstacle_to_lightning(plan, model) is None
+
+
+def trains_with_keras(plan: Plan, model: Any) -> bool:
+    """Tell whether the user's model is a Keras model that is not trained as a plain torch module."""
+    if not is_keras_model(model):
+        return False
+    return not is_instance_by_name(model, "torch.nn", "Module") or _obstacle_to_keras(plan) is None
+
+
+def check_keras_options(plan: Plan) -> None:
+    """Raise ValueError for an option with which Keras cannot train a model."""
+    if plan.options.of == "records":
+        raise option_error(
+            "of", "is records, which needs torch's hooks, and a Keras model has none; protect whole clients"
+        )
+    algorithm = _algorithm_with_hooks(plan)
+    if algorithm:
+        raise option_error(
+            "algorithm",
+            f"is {algorithm}, which needs torch's hooks, and a Keras model has none; use fedavg or fedadam",
+        )
+    obstacle = _common_obstacle(plan)
+    if obstacle:
+        raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
+
+
+def framework_warnings(plan: Plan, model: Any) -> Iterator[str]:
+    """Yield warnings if the user's model, within RoleML's `model`, will not train as it says itself."""
+    if isinstance(model, KerasModel):
+        yield from _rescaling_warnings(plan, model)
+    if plan.options.script or not is_instance_by_name(
+        model, "roleml.library.models.torch.wrapped", "ModuleModel"
+    ):
+        return
+    module = model.module
+    if model.scales_target:
+        module = module.module
+    if is_keras_model(module):
+        yield (
+            f"because of {_obstacle_to_keras(plan)}, the Keras model trains as a plain torch module: "
+            "without what 'compile' has set, and with dropout and batch normalisation in inference mode"
+        )
+    elif _has_training_step(plan, module) and not plan.given.keys() >= {"loss", "optimizer"}:
+        obstacle = _obstacle_to_lightning(plan, module)
+        if obstacle:
+            yield (
+                f"because of {obstacle}, the LightningModule trains as a plain torch module, without its "
+                "training_step and configure_optimizers; the options 'loss', 'optimizer' and 'lr' apply"
+            )
+
+
+def _rescaling_warnings(plan: Plan, model: KerasModel) -> Iterator[str]:
+    """Yield a warning if a Keras model divides pixels by 255 that are from 0 to 1 already."""
+    scales = [layer.scale for layer in layers_of(model.network, "Rescaling")]
+    if plan.data is None or not any(isinstance(scale, float) and scale < 0.01 for scale in scales):
+        return
+    with not_warning(plan.data.warnings):
+        samples = plan.data.sample(plan.data.options.batch_size)[0]
+    if samples.max() <= 1 or plan.schema.mean:
+        yield (
+            "the samples are scaled already, and the model's layer Rescaling shrinks them again; remove "
+            "that layer, or pass arrays of floats from 0 to 255"
+        )
+
+
+def _has_training_step(plan: Plan, model: Any) -> bool:
+    """Tell whether a model is a `LightningModule` with a `training_step` that no `fit` replaces."""
+    if plan.options.fit or lightning_package_of(model) is None:
+        return False
+    return overrides_hook(model, "training_step")
+
+
+def _obstacle_to_lightning(plan: Plan, module: Any) -> str | None:
+    """Return the setting that rules out Lightning's `Trainer`, such as "'of: records'", or None."""
+    options = plan.options
+    if options.loss is not None:
+        return "'loss'"
+    if options.of == "records":
+        return "'of: records'"
+    if options.stack > 1:
+        return "'stack'"
+    if options.optimizer is not None and not module.automatic_optimization:
+        return "'optimizer'"
+    algorithm = _algorithm_with_hooks(plan)
+    if algorithm and not (algorithm in _WITH_ANY_OPTIMIZER and module.automatic_optimization):
+        return f"the algorithm {algorithm}"
+    return _common_obstacle(plan)
+
+
+def _obstacle_to_keras(plan: Plan) -> str | None:
+    """Return the setting that treats a Keras model on the torch backend as a torch module, or None."""
+    options = plan.options
+    if plan.is_raw:
+        return "the raw batches"
+    if options.fit and takes_optimizer(plan):
+        return "the parameter 'optimizer' of 'fit'"
+    if _is_of_torch(options.loss) or _is_of_torch(value_at(options.optimizer, "type") or options.optimizer):
+        return "the 'loss' or 'optimizer' of torch"
+    if options.start_from and model_file(plan.located(options.start_from)).suffix == ".safetensors":
+        return "the torch weights of 'start_from'"
+    return _common_obstacle(plan)
+
+
+def _common_obstacle(plan: Plan) -> str | None:
+    """Return the setting that rules out the loops of both Lightning and Keras, or None."""
+    if plan.decisions.began_without_framework:
+        return "the checkpoints, whose run began without the framework's loop"
+    if plan.options.script:
+        return "'script'"
+    if plan.options.scale_target:
+        return "'scale_target'"
+    if plan.earlier is not None and plan.earlier.scale:
+        return "the standardised target of 'start_from'"
+    return None
+
+
+def _algorithm_with_hooks(plan: Plan) -> str | None:
+    """Return the name of the run's algorithm if it changes the optimiser's steps, or else None."""
+    algorithm = make_algorithm(method_of(plan).algorithm)
+    if not algorithm.needs_hooks:
+        return None
+    return str(algorithm.spec["type"])
+
+
+def _is_of_torch(option: Any) -> bool:
+    """Tell whether the value of `loss` or `optimizer` is code that follows torch's conventions, not Keras's.
+
+    That includes the user's functions, since a loss of RoleML gets the outputs first, and the labels second.
+    """
+    if not isinstance(option, str) or "." not in option:
+        return False
+    definition = as_definition(option)
+    cls = definition if isinstance(definition, type) else type(definition)
+    modules = [getattr(each, "__module__", "") for each in (definition, *cls.__mro__)]
+    return not any(str(module).startswith("keras.") for module in modules)

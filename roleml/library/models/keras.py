@@ -1,0 +1,444 @@
+"""A model of Keras 3, which Keras's own `fit` and `evaluate` train and test.
+
+Keras is imported within the functions, since its import fails until the user has chosen a backend.
+"""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import threading
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import numpy as np
+
+from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.arrays import are_distributions, as_array, as_metrics, leaves
+from roleml.library.models.bases import Kind
+from roleml.library.models.frameworks import is_keras_model
+from roleml.library.models.keras_copies import assign, copy_model, custom_objects_of, values_of
+from roleml.library.models.own_code import contents_of
+from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
+from roleml.shared.named import with_objects
+
+#: the learning rate of the optimiser "sgd", as for a torch module
+_SGD_LR = 0.05
+
+
+class KerasModel:
+    """A model that uses the loss, the optimiser and the metrics that Keras's `compile` has set.
+
+    Layer names differ between instances, so weights are named by position: "2.0" is the first weight of the
+    third layer that has weights.
+    """
+
+    def __init__(
+        self,
+        module: Any,
+        shape: Sequence[int],
+        arguments: Mapping[str, Any] | None = None,
+        dtype: str = "float32",
+        task: str = "classification",
+        outputs: int = 1,
+        loss: Any = None,
+        optimizer: Any = None,
+        optimizer_args: Mapping[str, Any] | None = None,
+        lr: float | None = None,
+        fit: Any = None,
+        evaluate: Any = None,
+        device: str | None = None,
+        copies: bool = False,
+    ) -> None:
+        """Build or copy the user's model. If it is not compiled, it gets SGD and the loss of the task.
+
+        Args:
+            module: a Keras model, which is copied, or a class or function that is called with `arguments`.
+            shape: the shape of one sample.
+            dtype: the type of the samples.
+            task: `classification`, `regression` or `multilabel`.
+            outputs: the number of classes, or of numbers to predict.
+            loss: replaces the compiled loss: a name of RoleML or Keras, or a loss of Keras.
+            optimizer: replaces the compiled optimiser: a name, or a class that gets `optimizer_args`.
+            lr: replaces the optimiser's learning rate or schedule.
+            fit: a function that gets the model and the batches, and trains for one epoch.
+            evaluate: a function that gets the model and the batches, and tests; see `as_metrics`.
+            device: such as `cpu` or `cuda:1`. By default, Keras chooses.
+            copies: copy the model that the function returns, since its calls share layers.
+
+        Raises:
+            TypeError, ValueError: the model does not fit the data or these options.
+        """
+        self._task = task
+        self._fit = as_definition(fit)
+        self._evaluate = as_definition(evaluate)
+        self._device = device
+        self._lock = threading.RLock()
+        definition = as_definition(module)  # its file may choose the backend
+        with self._in_use():
+            self.network = _build_or_copy(definition, arguments or {}, copies=copies)
+            self._moves_channels = _needs_channels_last(self.network, shape)
+            probe = self._try_forward(np.zeros((2, *shape), dtype), outputs)
+            self._width = probe.shape[-1] if probe.ndim > 1 else 1
+            self._ends_with_probabilities = _ends_with_activation(self.network) or are_distributions(probe)
+            self._compile(loss, optimizer, optimizer_args or {}, lr)
+            if not self.network.optimizer.built:
+                self.network.optimizer.build(self.network.trainable_variables)
+        self._weights = _weights_by_position(self.network)
+
+    @contextmanager
+    def _in_use(self) -> Iterator[None]:
+        """Choose the device, and keep other threads out: on JAX, variables are empty during a computation."""
+        with self._lock, ExitStack() as scopes:
+            if self._device not in (None, "auto"):
+                import keras
+
+                kind, _, index = str(self._device).replace("cuda", "gpu").partition(":")
+                scopes.enter_context(keras.device(f"{kind}:{index or 0}"))
+            yield
+
+    def _try_forward(self, x: Any, classes: int) -> Any:
+        """Return the outputs for a batch, which also creates the weights. Raise ValueError for a misfit."""
+        try:
+            outputs = self.network(self._inputs(x))
+        except (TypeError, ValueError, RuntimeError) as error:
+            raise ValueError(f"the model cannot read samples of the shape {x.shape[1:]}: {error}") from error
+        if not hasattr(outputs, "shape"):
+            raise option_error("model", "has several outputs; return one, or train it in a 'script'")
+        # JAX would ignore the labels for which there is no output
+        if self._task == "classification" and max(outputs.shape[-1], 2) < classes:
+            raise option_error(
+                "model",
+                f"has {outputs.shape[-1]} outputs, and the data have {classes} classes; change its last "
+                "layer, or the option 'task'",
+            )
+        return as_array(outputs)
+
+    def _compile(
+        self, loss: Any, optimizer: Any, optimizer_args: Mapping[str, Any], lr: float | None
+    ) -> None:
+        """Compile the model again if options replace its own settings, or if it lacks them."""
+        import keras
+
+        network = self.network
+        changes = {}
+        if loss is not None or not network.compiled:
+            changes["loss"] = self._build_loss(loss)
+        if optimizer is not None or getattr(network, "optimizer", None) is None:
+            changes["optimizer"] = _build_optimizer(optimizer or "sgd", optimizer_args, lr)
+        elif lr is not None:
+            own = getattr(network.optimizer, "inner_optimizer", network.optimizer)
+            changes["optimizer"] = type(own).from_config({**own.get_config(), "learning_rate": float(lr)})
+        if not changes:
+            return
+        kept = {name: value for name, value in network.get_compile_config().items() if name not in changes}
+        settings = keras.saving.deserialize_keras_object(kept, custom_objects_of(network, kept), False)
+        network.compile(**settings, **changes)
+
+    def _build_loss(self, loss: Any) -> Any:
+        """Return the Keras loss for the option `loss`. None gives the loss of the task."""
+        import keras
+
+        from_logits = not self._ends_with_probabilities
+        if loss is None and self._task == "regression":
+            loss = "mse"
+        elif loss is None and (self._task == "multilabel" or self._width == 1):
+            loss = "binary"
+        if loss == "binary":
+            return keras.losses.BinaryCrossentropy(from_logits=from_logits)
+        if loss in (None, "cross-entropy", "nll"):
+            if self._task == "classification":
+                return keras.losses.SparseCategoricalCrossentropy(from_logits=from_logits)
+            return keras.losses.CategoricalCrossentropy(from_logits=from_logits)
+        if type(loss) is str and "." not in loss:
+            return keras.losses.get(loss)
+        loss = as_definition(loss)
+        if not callable(loss):
+            raise option_error(
+                "loss", "is not a loss of Keras; pass a name, or set it in 'compile'", TypeError
+            )
+        if isinstance(loss, type):
+            return loss()
+        return loss
+
+    @property
+    def _loss(self) -> Any:
+        """The compiled loss of the model's only output: a name, a function, an object or None."""
+        return next(leaves(self.network.loss), None)
+
+    @property
+    def _loss_name(self) -> str:
+        """The name of the loss in lower case and without underscores, such as "binarycrossentropy"."""
+        name = self._loss
+        if not isinstance(name, str):
+            name = getattr(name, "__name__", type(name).__name__)
+        return str(name).lower().replace("_", "")
+
+    @property
+    def predicts_one_class(self) -> bool:
+        """True if each label is a vector that stands for one class (one-hot or soft), not for several."""
+        return self._task != "classification" and self._loss_name.startswith("categorical")
+
+    def describe_training(self) -> str:
+        """Return a phrase for a run's summary, with the backend, the optimiser and the loss."""
+        import keras
+
+        optimizer = self.network.optimizer
+        loss = getattr(self._loss, "name", None) or getattr(self._loss, "__name__", self._loss)
+        return f"Keras on {keras.backend.backend()}, {type(optimizer).__name__}, {loss or 'its own loss'}"
+
+    def get_params(self) -> dict[str, Any]:
+        """Return copies of all weights, with the statistics of batch normalisation, as NumPy arrays."""
+        with self._in_use():
+            return dict(zip(self._weights, values_of(self._weights.values()), strict=True))
+
+    def set_params(self, params: Mapping[str, Any]) -> None:
+        """Replace all weights. The optimiser keeps its state."""
+        with self._in_use():
+            assign(list(self._weights.values()), [params[name] for name in self._weights])
+
+    def param_kinds(self) -> dict[str, Kind]:
+        """Map each name in `get_params()` to "trained", "statistics" or "other"."""
+        kinds: dict[str, Kind] = dict.fromkeys(self._weights, "other")
+        for name, weight in self._weights.items():
+            if weight.trainable:
+                kinds[name] = "trained"
+            elif weight.name.startswith("moving_"):
+                kinds[name] = "statistics"
+        return kinds
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return a checkpoint: the weights, the random state of layers, and the optimiser's state."""
+        with self._in_use():
+            return {
+                "variables": values_of(self.network.variables),
+                "optimizer": values_of(self.network.optimizer.variables),
+            }
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the result of `state_dict`."""
+        with self._in_use():
+            assign(self.network.variables, state_dict["variables"])
+            assign(self.network.optimizer.variables, state_dict["optimizer"])
+
+    @contextmanager
+    def fixed_statistics(self) -> Iterator[None]:
+        """Freeze the statistics of batch normalisation within the context. Its scale and shift still learn."""
+        with ExitStack() as undo:
+            for layer in layers_of(self.network, "BatchNormalization"):
+                if layer.trainable:
+                    trained = layer.trainable_weights
+                    layer.trainable = False
+                    undo.callback(setattr, layer, "trainable", True)
+                    for weight in trained:
+                        weight.trainable = True
+            yield
+
+    def train(self, data: Iterable[Any], lr: float | None = None, **_: Any) -> dict[str, float]:
+        """Train for one epoch, and return the loss and the compiled metrics. `lr` applies to it only."""
+        with self._in_use(), ExitStack() as undo:
+            optimizer = self.network.optimizer
+            if lr is not None:
+                undo.callback(setattr, optimizer, "learning_rate", values_of([optimizer.learning_rate])[0])
+                optimizer.learning_rate = lr
+            if self._fit is not None:
+                return self._train_with_function(data)
+            batches = self._batches_for_keras(data)
+            if batches is None:
+                return {}
+            return _scalar_metrics(self.network.fit(batches, shuffle=False, verbose=0))
+
+    def _train_with_function(self, data: Iterable[Any]) -> dict[str, float]:
+        """Train for one epoch with the user's `fit`, and return its metrics."""
+        options = {}
+        if "optimizer" in inspect.signature(self._fit).parameters:
+            options["optimizer"] = self.network.optimizer
+        return _scalar_metrics(self._fit(self.network, self._batches_for_user(data), **options))
+
+    def test(self, data: Iterable[Any]) -> dict[str, float]:
+        """Return the loss, the compiled metrics and a classifier's `accuracy`, or `{}` without batches."""
+        if isinstance(data, Iterator):
+            data = list(data)
+        with self._in_use():
+            batches = self._batches_for_keras(data)
+            if batches is None:
+                return {}
+            if self._evaluate is not None:
+                return as_metrics(self._evaluate(self.network, self._batches_for_user(data)), self._task)
+            metrics = _scalar_metrics(self.network.evaluate(batches, verbose=0, return_dict=True))
+            if "accuracy" not in metrics and (self._task == "classification" or self.predicts_one_class):
+                metrics["accuracy"] = self._accuracy(data)
+            return metrics
+
+    def _accuracy(self, data: Iterable[Any]) -> float:
+        """Return the share of the labels whose class has the highest probability."""
+        correct = 0
+        counted = 0
+        for x, y in data:
+            labels = as_array(y)
+            if self.predicts_one_class:
+                labels = labels.argmax(axis=1)
+            labels = labels.ravel()
+            correct += int((self.scores(x).argmax(axis=1).ravel() == labels).sum())
+            counted += int(((labels >= 0) & (labels < max(self._width, 2))).sum())  # others are ignored
+        return correct / max(counted, 1)
+
+    def scores(self, x: Any) -> Any:
+        """Return the probabilities of the classes, in the second dimension, or the predicted numbers."""
+        with self._in_use():
+            outputs = np.asarray(self.network.predict_on_batch(self._inputs(x)), np.float64)
+        if self._task == "regression" and not self.predicts_one_class:
+            return outputs
+        if outputs.ndim == 1:
+            outputs = outputs[:, None]
+        has_one_class = self._task == "classification" or self.predicts_one_class
+        if self._gives_probabilities():
+            probabilities = outputs.clip(0, 1)
+        elif has_one_class and self._width > 1:
+            probabilities = np.exp(outputs - np.logaddexp.reduce(outputs, axis=-1, keepdims=True))
+        else:
+            probabilities = np.exp(-np.logaddexp(0, -outputs))
+        if self._task != "classification":
+            return probabilities
+        if self._width == 1:
+            probabilities = np.concatenate([1 - probabilities, probabilities], axis=-1)
+        return np.moveaxis(probabilities, -1, 1)
+
+    def _gives_probabilities(self) -> bool:
+        """Tell from the last layer and the loss whether the outputs are probabilities, and not logits."""
+        if self._ends_with_probabilities:
+            return True
+        if "crossentropy" in self._loss_name:
+            settings = getattr(self._loss, "get_config", dict)()
+            return not settings.get("from_logits")
+        return self._loss_name in ("bce", "mse", "meansquarederror")
+
+    def unwrapped(self) -> Any:
+        """Return the trained Keras model, for use without RoleML."""
+        return self.network
+
+    def _inputs(self, x: Any) -> Any:
+        """Return samples as an array, with the channels of images where the model expects them."""
+        if self._moves_channels:
+            return np.ascontiguousarray(np.moveaxis(as_array(x), 1, -1))
+        return as_array(x)
+
+    def _pairs(self, data: Iterable[Any]) -> Iterator[tuple[Any, Any]]:
+        """Yield batches `(x, y)` of arrays. Classes become one-hot vectors if the loss needs those."""
+        needs_one_hot = self._task == "classification" and self._loss_name.startswith("categorical")
+        for x, y in data:
+            check_cancelled()
+            labels = as_array(y)
+            if needs_one_hot:
+                labels = (labels[..., None] == np.arange(self._width)).astype(np.float32)
+            yield self._inputs(x), labels
+
+    def _batches_for_keras(self, data: Iterable[Any]) -> Iterator[Any] | None:
+        """Return a generator of batches for `fit` or `evaluate`, or None if there are no batches."""
+        pairs = self._pairs(data)
+        first = next(pairs, None)
+        if first is None:
+            return None
+        if self.network.steps_per_execution > 1:  # else Keras uses up batches to build its metrics
+            self.network.test_on_batch(*first)
+        return (pair for pair in itertools.chain([first], pairs))
+
+    def _batches_for_user(self, data: Iterable[Any]) -> list[Any]:
+        """Return the batches for the user's `fit` or `evaluate`, as pairs of the backend's tensors."""
+        import keras
+
+        return [tuple(map(keras.ops.convert_to_tensor, pair)) for pair in self._pairs(data)]
+
+
+def layers_of(network: Any, class_name: str) -> list[Any]:
+    """Return a model's layers of a class of `keras.layers`, also those within the user's own layers."""
+    import keras
+
+    cls = getattr(keras.layers, class_name)
+    return [part for part in contents_of(network) if issubclass(type(part), cls)]
+
+
+def _build_or_copy(definition: Any, arguments: Mapping[str, Any], *, copies: bool) -> Any:
+    """Return a Keras model for one client: a copy of `definition`, or the result of calling it."""
+    network = definition
+    if not is_keras_model(definition):
+        network = definition(**with_objects(dict(arguments)))
+    if not is_keras_model(network):
+        raise TypeError(f"{definition} makes a {type(network).__qualname__}; a Keras model is needed")
+    import keras
+
+    for name, value in vars(network).items():
+        if isinstance(value, keras.Optimizer) and value is not getattr(network, "optimizer", None):
+            raise option_error(
+                "model",
+                f"has a second optimiser, {name!r}, whose state would be lost; train it in a 'script'",
+            )
+    if copies or network is definition:
+        return copy_model(network)
+    return network
+
+
+def _build_optimizer(optimizer: Any, arguments: Mapping[str, Any], lr: float | None) -> Any:
+    """Return a new Keras optimiser for a name such as "adam", or for a class."""
+    import keras
+
+    if type(optimizer) is str and "." not in optimizer:
+        cls = type(keras.optimizers.get(optimizer))
+    else:
+        cls = as_definition(optimizer)
+    if not (isinstance(cls, type) and issubclass(cls, keras.Optimizer)):
+        raise option_error(
+            "optimizer", "is not the name or class of a Keras optimiser; set it in 'compile'", TypeError
+        )
+    options = dict(arguments)
+    if "lr" in options:
+        options["learning_rate"] = options.pop("lr")
+    if lr is not None:
+        options["learning_rate"] = float(lr)
+    elif cls is keras.optimizers.SGD:
+        options.setdefault("learning_rate", _SGD_LR)
+    return cls(**options)
+
+
+def _weights_by_position(network: Any) -> dict[str, Any]:
+    """Return a model's weights in Keras's order, named by the positions of their layer and within it."""
+    layers = itertools.groupby(network.weights, key=lambda weight: weight.path.rpartition("/")[0])
+    return {
+        f"{layer}.{position}": weight
+        for layer, (_, weights) in enumerate(layers)
+        for position, weight in enumerate(weights)
+    }
+
+
+def _needs_channels_last(network: Any, shape: Sequence[int]) -> bool:
+    """Tell whether samples are images with the channels first, as RoleML reads files, and must be turned."""
+    import keras
+
+    if len(shape) != 3 or shape[0] > 4:
+        return False
+    expected = getattr(network, "input_shape", None)
+    if expected is None:
+        return shape[-1] > 4 and keras.config.image_data_format() == "channels_last"
+    return bool(expected[-1] == shape[0] != shape[-1])
+
+
+def _ends_with_activation(network: Any) -> bool:
+    """Tell whether the last layer of a model applies a softmax or a sigmoid."""
+    layer = network
+    while getattr(layer, "layers", None):
+        layer = layer.layers[-1]
+    activation = getattr(layer, "activation", type(layer))
+    return getattr(activation, "__name__", "").lower() in ("softmax", "sigmoid")
+
+
+def _scalar_metrics(result: Any) -> dict[str, float]:
+    """Convert a loss, metrics by name or a `History` to numbers. A metric for each class gives its mean."""
+    if result is None:
+        return {}
+    if hasattr(result, "history"):
+        result = {name: values[-1] for name, values in result.history.items()}
+    elif not isinstance(result, Mapping):
+        result = {"loss": next(leaves(result))}  # `train_on_batch` lists the loss first
+    return {name: float(as_array(value).mean()) for name, value in result.items()}

@@ -1,0 +1,412 @@
+"""A `LightningModule` as a model, which Lightning's own `Trainer` trains and evaluates.
+
+Each epoch has a new `Trainer`. It continues with the optimisers, schedulers and counters of the previous one,
+so a client's epochs add up to one call of `Trainer.fit`.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+import torch
+from torch import nn
+from torch.optim import Optimizer
+
+from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
+from roleml.library.data.counting import samples_in
+from roleml.library.models.arrays import leaves
+from roleml.library.models.fields import NamedPair, RawBatch
+from roleml.library.models.frameworks import lightning_package_of, overrides_hook
+from roleml.library.models.torch.attributes import deep_copy
+from roleml.library.models.torch.copies import copy_module
+from roleml.library.models.torch.devices import move
+from roleml.library.models.torch.lightning_trainer import (
+    new_trainer,
+    progress_of,
+    replaced_hooks,
+    restore_counters,
+    restore_optimizers,
+    skip,
+)
+from roleml.library.models.torch.step_hooks import StepHooks
+from roleml.library.models.torch.trial import FAILURES
+from roleml.library.models.torch.wrapped import (
+    ModuleModel,
+    TensorBatches,
+    build_or_copy_module,
+    make_optimizer,
+)
+
+logger = logging.getLogger("roleml.models")
+
+#: the findings for a module whose `forward` is missing, or does not predict the labels
+_UNSCORED = {"match": None, "accuracy": False, "unusual": True}
+#: the parts of a logged name that tell the split, as in `val_loss`, `train/acc` and `loss/val`
+_SPLIT_IN_NAME = re.compile(r"^(train|training|val|valid|validation|test)[_/]|[_/](train|val|test)$")
+
+
+class LightningModel(ModuleModel):
+    """A model that uses the steps, optimisers, schedulers and logged metrics of a `LightningModule`."""
+
+    allows_views = False  # its hooks may keep any state, so simulated clients cannot share one module
+
+    def build_model(  # type: ignore[override]  # the options of this model
+        self,
+        module: Any,
+        shape: Sequence[int],
+        arguments: Mapping[str, Any] | None = None,
+        max_epochs: int = 1,
+        optimizer: Any = None,
+        optimizer_args: Mapping[str, Any] | None = None,
+        lr: float | None = None,
+        copies: bool = False,
+        **options: Any,
+    ) -> tuple[nn.Module, Optimizer, nn.Module]:
+        """Build or copy the user's module, and call its `setup`. `ModuleModel` has the other arguments.
+
+        The returned optimiser is never stepped, and the loss is only for scores.
+
+        Args:
+            max_epochs: the epochs of the whole run, which the module reads as `trainer.max_epochs`.
+            optimizer: replaces `configure_optimizers`.
+            lr: replaces the learning rates and the schedulers of `configure_optimizers`.
+        """
+        network: Any = build_or_copy_module(module, arguments or {}, copies=copies)
+        if lightning_package_of(network) is None:
+            raise TypeError(f"the model is a {type(network).__qualname__}; a LightningModule is needed")
+        self._network = network
+        self._max_epochs = max_epochs
+        self._lr = lr
+        self._progress: dict[str, Any] = {}
+        self._has_started = False
+        self._step_hooks: list[StepHooks] = []
+        self._replacements: dict[str, Any] = {}
+        if optimizer is not None or not overrides_hook(network, "configure_optimizers"):
+            configure = partial(make_optimizer, network, optimizer or "sgd", optimizer_args, lr)
+            self._replacements["configure_optimizers"] = configure
+        self._set_up_module()
+
+        build = partial(super().build_model, lambda: network, shape, **options)
+        self._unscored: dict[str, Any] | None = None
+        try:
+            return build()
+        except (TypeError, ValueError):  # Lightning needs no `forward`; `try_steps` finds real mistakes
+            self._unscored = {**_UNSCORED, "raw": isinstance(options.get("sample"), RawBatch)}
+        return build(trial=self._unscored)
+
+    def _set_up_module(self) -> None:
+        """Call the hooks that may create layers, and note which layers the user keeps in evaluation mode."""
+        network = self._network
+        if not network.training:  # such as the result of an earlier run
+            network.train()
+        if overrides_hook(network, "setup") or overrides_hook(network, "configure_model"):
+            with new_trainer(network, self.device, self._max_epochs) as trainer:
+                network.trainer = trainer
+                type(network).prepare_data(network)
+                type(network).setup(network, "fit")
+                type(network).configure_model(network)
+        self._layers_in_eval = _layers_in_eval(network)
+
+    @property
+    def findings(self) -> dict[str, Any] | None:
+        """The facts that running the module on a real batch has shown: see `ModuleModel`."""
+        return self._unscored or super().findings
+
+    def try_steps(self, batch: Any, classes: int) -> None:
+        """Run `training_step` on a batch without training, and raise ValueError if it fails.
+
+        If the loss ignores the labels of the `classes`, as that of an autoencoder does, the `findings` say
+        that the outputs are not predictions.
+        """
+        try:
+            loss = self._measure_training_step([batch]).get("loss")
+            if loss is None or not classes or type(batch) is not tuple or not self.has_scores:
+                return
+            x, y = batch
+            if self.scores(x).shape[1:2] > (classes,):
+                other_loss = self._measure_training_step([(x, (y + 1) % classes)]).get("loss")
+                if other_loss == loss:
+                    self._unscored = {**_UNSCORED, "raw": False}
+        except FAILURES as error:
+            raise ValueError(f"Lightning fails on a batch: {type(error).__name__}: {error}") from error
+
+    def describe_training(self) -> str:
+        """Return a phrase for a run's summary that says which parts of the module train it."""
+        if self._replacements:
+            optimizer = self._replacements["configure_optimizers"]()
+            return f"its training_step, {type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
+        if self._lr is not None:
+            return "its training_step and optimisers, with 'lr' instead of its rates and schedulers"
+        return "its training_step and configure_optimizers"
+
+    @staticmethod
+    def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+        """Return `{}`: only the module knows its default learning rate."""
+        return {}
+
+    def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
+        """Train for one epoch. Return the mean `loss` and the logged metrics.
+
+        `options` such as `lr` apply to the optimisers in this epoch only.
+        """
+        network = self._network
+        epoch = self._progress.get("epochs", 0)
+        if self._lr is not None:
+            options.setdefault("lr", self._lr)
+        hooks = {**self._replacements, "validation_step": None}
+        if self._has_started:
+            hooks |= dict.fromkeys(("on_fit_start", "on_train_start"), skip)
+        if epoch + 1 != self._max_epochs:
+            hooks |= dict.fromkeys(("on_train_end", "on_fit_end"), skip)
+        for name, layer in network.named_modules():
+            layer.training = name not in self._layers_in_eval
+        metrics = _EpochMetrics()
+        adjustments = ExitStack()
+
+        def begin(trainer: Any, _: Any) -> None:
+            """Continue with the optimisers' state, and apply the options and the algorithm to them."""
+            restore_optimizers(trainer, self._progress)
+            adjustments.enter_context(_adjusted(trainer, options))
+            for step_hooks in self._step_hooks:
+                adjustments.enter_context(step_hooks.attached(trainer.optimizers[0]))
+
+        callbacks = {"on_train_start": begin, **metrics.training_callbacks()}
+        with self._trainer(network, hooks, callbacks, epoch) as trainer:
+            restore_counters(trainer, self._progress)
+            with adjustments:
+                trainer.fit(network, _TrainerBatches(data))
+            if trainer.current_epoch > epoch:  # else there were no batches
+                self._progress = progress_of(trainer)
+                self._has_started = True
+            self._layers_in_eval = _layers_in_eval(network)
+            return metrics.result(trainer)
+
+    def test(self, data: Iterable[Any]) -> dict[str, float]:
+        """Evaluate on batches. Return the module's own loss and logged metrics, and a classifier's accuracy.
+
+        The test split prefers `test_step`, and other data `validation_step`. Without a loss from these, it is
+        that of `training_step`. A user's function `evaluate` replaces all this.
+        """
+        if self._evaluate is not None:
+            return super().test(data)
+        if isinstance(data, Iterator):
+            data = list(data)
+        if isinstance(data, Sized) and not data:
+            return {}
+        metrics = self._measure_evaluation_step(data)
+        if "loss" not in metrics:
+            metrics = self._measure_training_step(data) | metrics
+        lacks_accuracy = self._task != "regression" and "accuracy" not in metrics
+        if self.has_scores and (lacks_accuracy or "loss" not in metrics):
+            metrics = super().test(data) | metrics
+        return metrics
+
+    def _measure_evaluation_step(self, data: Iterable[Any]) -> dict[str, float]:
+        """Return the metrics of `validation_step` or `test_step`, or `{}` if the module has neither."""
+        network = self._network
+        stages = [stage for stage in ("validation", "test") if overrides_hook(network, f"{stage}_step")]
+        if not stages:
+            return {}
+        stage = stages[0]
+        if getattr(data, "part", None) in ("test", "all"):
+            stage = stages[-1]
+        metrics = _EpochMetrics()
+        callbacks = {f"on_{stage}_batch_end": metrics.add_named_loss}
+        with rng_state.seeded("test"), self._trainer(network, {}, callbacks) as trainer:
+            evaluate = {"validation": trainer.validate, "test": trainer.test}[stage]
+            evaluate(network, _TrainerBatches(data), verbose=False)
+            return metrics.result(trainer)
+
+    def _measure_training_step(self, data: Iterable[Any]) -> dict[str, float]:
+        """Return the metrics of `training_step` in evaluation mode, without a backward pass.
+
+        It runs on a copy of the module, since it may store something of the held-out samples.
+        """
+        network = copy_module(self._network).train()
+        metrics = _EpochMetrics()
+        hooks: dict[str, Any] = {"validation_step": None, "configure_callbacks": list}
+        if self._replacements:
+            hooks["configure_optimizers"] = partial(make_optimizer, network, "sgd", None, None)
+        hooks |= dict.fromkeys(_HOOKS_THAT_TRAIN, skip)
+        callbacks = {"on_train_batch_start": lambda *_: network.eval(), **metrics.training_callbacks()}
+        with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
+            if network.automatic_optimization:
+                network.optimizer_step = lambda epoch, index, optimizer, closure: closure()
+            trainer.fit(network, _TrainerBatches(data))
+            return metrics.result(trainer)
+
+    @contextmanager
+    def _trainer(
+        self, network: Any, hooks: Mapping[str, Any], callbacks: Mapping[str, Any], epoch: int = 0
+    ) -> Iterator[Any]:
+        """Yield a `Trainer` with `callbacks` that may run `epoch`, while the module has other `hooks`."""
+        max_epochs = max(self._max_epochs, epoch + 1)
+        try:
+            with (
+                new_trainer(network, self.device, max_epochs, callbacks, self._progress) as trainer,
+                replaced_hooks(network, hooks),
+            ):
+                yield trainer
+        finally:
+            move(network, self.device)  # a `Trainer` leaves it on the CPU
+
+    @contextmanager
+    def hooked(
+        self,
+        *,
+        loss_term: Callable[[Mapping[str, torch.Tensor]], torch.Tensor] | None = None,
+        correct: Callable[[Mapping[str, torch.Tensor]], None] | None = None,
+        keep_graph: bool = False,
+    ) -> Iterator[None]:
+        """Add a loss term or modify the gradients at each step of the module's optimiser, in the context."""
+        if keep_graph or not self._network.automatic_optimization:
+            raise TypeError("this algorithm cannot change Lightning's steps; use the model 'torch-module'")
+        self._step_hooks.append(StepHooks(self.module, loss_term, correct))
+        try:
+            yield
+        finally:
+            self._step_hooks.pop()
+
+    def saved_parts(self) -> Mapping[str, Any]:
+        """Return `{}`: `state_dict` adds the state of Lightning itself."""
+        return {}
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return a checkpoint with the weights, the trainer's progress, and what `on_save_checkpoint` adds."""
+        state = super().state_dict()
+        added = {"state_dict": dict(state["module"])}
+        self._network.on_save_checkpoint(added)
+        added.pop("state_dict", None)
+        own = {"progress": self._progress, "layers_in_eval": self._layers_in_eval, "added": added}
+        return {**state, "lightning": deep_copy(own)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the result of `state_dict`."""
+        super().load_state_dict(state_dict)
+        own = deep_copy(state_dict["lightning"])
+        self._progress = own["progress"]
+        self._layers_in_eval = own["layers_in_eval"]
+        if own["added"]:
+            self._network.on_load_checkpoint({**own["added"], "state_dict": dict(state_dict["module"])})
+
+    def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
+        """Yield the state tensors of the module's optimisers, which an idle client can free."""
+        return filter(torch.is_tensor, leaves(self._progress.get("optimizers")))
+
+
+#: the hooks that compute or use gradients, or act on a trained model
+_HOOKS_THAT_TRAIN = (
+    *("backward", "on_after_backward", "on_before_optimizer_step", "lr_scheduler_step"),
+    *("on_train_batch_end", "on_train_end", "on_fit_end"),
+)
+
+
+class _EpochMetrics:
+    """The means over an epoch's samples of the loss, and of the metrics that are logged for each step."""
+
+    def __init__(self) -> None:
+        self._sums: dict[str, float] = {}
+        self._samples: dict[str, int] = {}
+        self._logged_in_last_step: dict[str, float] = {}
+
+    def training_callbacks(self) -> dict[str, Any]:
+        """Return the callbacks that measure a training, and end it after one epoch."""
+        return {"on_train_batch_end": self._add_training_step, "on_train_epoch_end": self._end_epoch}
+
+    def add_named_loss(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
+        """Count the loss of a step that has returned `{"loss": ...}`."""
+        if isinstance(outputs, Mapping) and outputs.get("loss") is not None:
+            self._add({"loss": float(outputs["loss"])}, batch)
+
+    def result(self, trainer: Any) -> dict[str, float]:
+        """Return the means, and the metrics that Lightning has reduced over the epoch."""
+        means = {name: total / self._samples[name] for name, total in self._sums.items()}
+        for name, value in _logged_metrics(trainer).items():
+            if value != self._logged_in_last_step.get(name):
+                means[name] = value
+        return means
+
+    def _add_training_step(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
+        """Count the metrics that a training step has logged, and its loss."""
+        self._logged_in_last_step = _logged_metrics(trainer)
+        self._add(self._logged_in_last_step, batch)
+        if "loss" not in self._logged_in_last_step:
+            self.add_named_loss(trainer, module, outputs, batch)
+
+    def _add(self, values: Mapping[str, float], batch: Any) -> None:
+        """Add the metrics of a batch, weighted by its number of samples."""
+        size = samples_in(batch, is_batch=True) or 1
+        for name, value in values.items():
+            self._sums[name] = self._sums.get(name, 0.0) + value * size
+            self._samples[name] = self._samples.get(name, 0) + size
+
+    def _end_epoch(self, trainer: Any, _: Any) -> None:
+        """Stop the trainer. A scheduler that waits for a validation metric gets that of the training."""
+        trainer.should_stop = True
+        for config in trainer.lr_scheduler_configs:
+            if not config.monitor or config.monitor in trainer.callback_metrics:
+                continue
+            name = _without_split(config.monitor)
+            metrics = self.result(trainer)
+            if name in metrics:
+                trainer.callback_metrics[config.monitor] = torch.tensor(metrics[name])
+                warn_once(
+                    logger,
+                    f"clients do not validate while they train, so the scheduler follows the training's "
+                    f"{name} instead of {config.monitor!r}",
+                )
+
+
+def _logged_metrics(trainer: Any) -> dict[str, float]:
+    """Return the latest values of `self.log`, without Lightning's copies such as `loss_step`."""
+    logged = trainer.callback_metrics
+    copies = {f"{name}_{interval}" for name in logged for interval in ("step", "epoch")}
+    return {_without_split(name): float(value) for name, value in logged.items() if name not in copies}
+
+
+def _without_split(name: str) -> str:
+    """Return "loss" for a logged name such as "val_loss". RoleML adds the split itself."""
+    return _SPLIT_IN_NAME.sub("", name)
+
+
+def _layers_in_eval(module: nn.Module) -> list[str]:
+    """Return the names of the layers in evaluation mode, which Lightning leaves so while it trains."""
+    return [name for name, layer in module.named_modules() if not layer.training]
+
+
+@contextmanager
+def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
+    """Set options of a trainer's optimisers within the context. With `lr`, its schedulers do nothing."""
+    with ExitStack() as undo:
+        for optimizer in trainer.optimizers:
+            for group in optimizer.param_groups:
+                names = options.keys() & group.keys()
+                undo.callback(group.update, {name: group[name] for name in names})
+                group.update({name: options[name] for name in names})
+        for config in trainer.lr_scheduler_configs:
+            scheduler = config.scheduler
+            # OneCycleLR raises an error after its last step, which a fast or resumed client may pass
+            has_ended = hasattr(scheduler, "total_steps") and scheduler.last_epoch >= scheduler.total_steps
+            if "lr" in options or has_ended:
+                config.reduce_on_plateau = False
+                config.monitor = None
+                undo.enter_context(replaced_hooks(scheduler, {"step": skip}))
+        yield
+
+
+class _TrainerBatches(TensorBatches):
+    """Batches of tensors on the CPU, as the user's own loader would yield them."""
+
+    def __iter__(self) -> Iterator[Any]:
+        """Yield each batch. If the dataset's items are dicts, so is the batch."""
+        for batch in super().__iter__():
+            if isinstance(batch, NamedPair):
+                yield dict(batch.items())
+            else:
+                yield batch

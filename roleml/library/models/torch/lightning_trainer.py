@@ -1,0 +1,165 @@
+"""A silent `Trainer` of Lightning for one pass over the data, and the state that the next one needs."""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+import torch
+
+from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
+from roleml.library.models.frameworks import lightning_package_of
+
+logger = logging.getLogger("roleml.models")
+
+#: the loggers that announce the hardware for each new `Trainer`
+_ANNOUNCING = (
+    *("lightning.pytorch.utilities.rank_zero", "lightning.pytorch.accelerators.cuda"),
+    *("pytorch_lightning.utilities.rank_zero", "pytorch_lightning.accelerators.cuda"),
+)
+#: warnings about the settings of the `Trainer` and about Lightning's own code, which a user cannot change
+_NEEDLESS_WARNINGS = (
+    r".*(available but not used|`srun` command|LeafSpec|in eval mode at the start|`val_dataloader`)"
+)
+
+
+def skip(*_: Any, **__: Any) -> None:
+    """Do nothing, in the place of a hook."""
+
+
+@contextmanager
+def replaced_hooks(owner: Any, hooks: Mapping[str, Any]) -> Iterator[None]:
+    """Replace methods of one object by the functions in `hooks`, within the context."""
+    attributes = vars(owner)
+    before = {name: attributes[name] for name in hooks if name in attributes}
+    attributes.update(hooks)
+    try:
+        yield
+    finally:
+        for name in hooks:
+            del attributes[name]
+        attributes.update(before)
+
+
+@contextmanager
+def new_trainer(
+    module: Any,
+    device: torch.device,
+    max_epochs: int,
+    callbacks: Mapping[str, Any] | None = None,
+    progress: Mapping[str, Any] | None = None,
+) -> Iterator[Any]:
+    """Yield a `Trainer` that prints nothing, writes no files, and does not call the module's `setup`.
+
+    Only one exists at a time, since a `Trainer` saves and restores the global random generators.
+
+    Args:
+        callbacks: functions by the name of a callback's hook, such as "on_train_start".
+        progress: a result of `progress_of`, with the state of the module's own callbacks.
+    """
+    lightning = lightning_package_of(module)
+    hooks: dict[str, Any] = dict.fromkeys(("prepare_data", "setup", "configure_model", "teardown"), skip)
+    hooks["configure_callbacks"] = partial(_own_callbacks, module, (progress or {}).get("callbacks", {}))
+    # a callback of the module would replace one of the same class
+    callback = type("RoleMLCallback", (lightning.Callback,), {})()
+    vars(callback).update(callbacks or {})
+    devices: Any = 1
+    if device.type == "cuda" and device.index is not None:
+        devices = [device.index]
+    with rng_state.exclusive(), _silenced(), replaced_hooks(module, hooks):
+        try:
+            yield lightning.Trainer(
+                accelerator=device.type,
+                devices=devices,
+                max_epochs=max_epochs,
+                callbacks=[callback],
+                plugins=[lightning.plugins.environments.LightningEnvironment()],  # one process, also in Slurm
+                logger=lightning.loggers.logger.DummyLogger(),
+                log_every_n_steps=0,
+                num_sanity_val_steps=0,
+                inference_mode=False,  # its tensors could not be overwritten by the next weights
+                enable_checkpointing=False,
+                enable_progress_bar=False,
+                enable_model_summary=False,
+            )
+        finally:
+            module.trainer = None
+
+
+def progress_of(trainer: Any) -> dict[str, Any]:
+    """Return the number of `epochs`, and the states of the counters, optimisers, schedulers and callbacks."""
+    return {
+        "epochs": trainer.current_epoch,
+        "counters": [counter.state_dict() for counter in _counters(trainer)],
+        "optimizers": [optimizer.state_dict() for optimizer in trainer.optimizers],
+        "schedulers": [config.scheduler.state_dict() for config in trainer.lr_scheduler_configs],
+        "callbacks": {callback.state_key: callback.state_dict() for callback in trainer.callbacks},
+    }
+
+
+def restore_counters(trainer: Any, progress: Mapping[str, Any]) -> None:
+    """Give a new trainer the `current_epoch` and `global_step` in a result of `progress_of`, if not empty."""
+    if progress:
+        for counter, state in zip(_counters(trainer), progress["counters"], strict=True):
+            counter.load_state_dict(state)
+
+
+def restore_optimizers(trainer: Any, progress: Mapping[str, Any]) -> None:
+    """Give a trainer's optimisers and schedulers their states in a result of `progress_of`, if not empty."""
+    if not progress:
+        return
+    for optimizer, state in zip(trainer.optimizers, progress["optimizers"], strict=True):
+        optimizer.load_state_dict(state)
+    for config, state in zip(trainer.lr_scheduler_configs, progress["schedulers"], strict=True):
+        config.scheduler.load_state_dict(state)
+
+
+def _counters(trainer: Any) -> list[Any]:
+    """Return the objects in which a trainer counts its epochs and optimiser steps."""
+    epoch_loop = trainer.fit_loop.epoch_loop
+    return [
+        trainer.fit_loop.epoch_progress,
+        epoch_loop.automatic_optimization.optim_progress,
+        epoch_loop.manual_optimization.optim_step_progress,
+    ]
+
+
+def _own_callbacks(module: Any, states: Mapping[str, Any]) -> list[Any]:
+    """Return the result of `configure_callbacks` with its saved `states`, without what the run does itself."""
+    classes = lightning_package_of(module).callbacks
+    configured = type(module).configure_callbacks(module) or []
+    if isinstance(configured, classes.Callback):
+        configured = [configured]
+    callbacks = []
+    for callback in configured:
+        if isinstance(callback, classes.Checkpoint | classes.EarlyStopping | classes.LearningRateMonitor):
+            warn_once(
+                logger,
+                f"clients do not use the callback {type(callback).__name__}; the run has the options "
+                "'checkpoint', 'patience' and 'track'",
+            )
+            continue
+        if states.get(callback.state_key):
+            callback.load_state_dict(states[callback.state_key])
+        callbacks.append(callback)
+    return callbacks
+
+
+@contextmanager
+def _silenced() -> Iterator[None]:
+    """Hide Lightning's announcements and its advice on the `Trainer`, within the context."""
+
+    def is_warning(record: logging.LogRecord) -> bool:
+        return record.levelno >= logging.WARNING
+
+    with warnings.catch_warnings(), ExitStack() as undo:
+        warnings.filterwarnings("ignore", _NEEDLESS_WARNINGS)
+        for announcing in map(logging.getLogger, _ANNOUNCING):
+            announcing.addFilter(is_warning)
+            undo.callback(announcing.removeFilter, is_warning)
+        yield
