@@ -153,6 +153,7 @@ MOVED: dict[str, str] = {
     "roleml.library.federated.merging": "roleml.library.federated.compat",
     "roleml.library.federated.neighbours": "roleml.library.federated.compat",
     "roleml.library.federated.round": "roleml.library.rounds.round",
+    "roleml.library.federated.schedules": "roleml.library.rounds.schedules",
     "roleml.library.federated.scores": "roleml.library.rounds.scores",
     "roleml.library.federated.stopping": "roleml.library.rounds.stopping",
     "roleml.library.federated.summed": "roleml.library.federated.compat",
@@ -262,6 +263,7 @@ RENAMED: dict[str, str] = {
     "roleml.library.short_form.tables.OF_FILES": "roleml.library.data.options.OF_FILES",
     "roleml.library.short_form.tables.forest_in": "roleml.library.prediction.saved.forest_in",
     "roleml.runs.compare.table.Table": "roleml.runs.compare.table.ComparisonTable",
+    "roleml.library.script_clients.loop.Client": "roleml.library.rounds.current_client.Client",
 }
 
 Kind = Literal["invoker", "provider", "messaging", "collective"]

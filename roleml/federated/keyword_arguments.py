@@ -46,15 +46,16 @@ class TrainKeywords(TypedDict, total=False):
     """wait for clients that are offline; by default only with 'checkpoint'."""
     max_seconds: Number | None
     """stop after the round with which the training reaches this duration."""
-    epochs: Integer | None
-    """the passes of a client over its data in a round (default: 1)."""
+    epochs: Integer | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
+    """the passes of a client over its data in a round, or a schedule as for 'lr' (default: 1)."""
     loss: Any
     """cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task."""
     optimizer: Any
     """sgd, adam, adamw, a class, or {type: sgd, options: {momentum: 0.9}}; by default sgd, and adamw for a
     pretrained model."""
-    lr: Number | None
-    """the learning rate; by default 0.05 for sgd, and else the optimiser's."""
+    lr: Number | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
+    """the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: 0.1,
+    warmup: 5}}; by default 0.05 for sgd, and else the optimiser's."""
     fit: str | Callable[..., Any] | None
     """your function for one epoch: fit(model, batches), or with a third 'optimizer'."""
     evaluate: str | Callable[..., Any] | None

@@ -21,6 +21,7 @@ from roleml.experiments.short_form.architecture import clients_of
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_findings
+from roleml.experiments.short_form.schedules import describe_schedule
 from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
@@ -222,8 +223,12 @@ class Overview:
             text += ", each with all clients"
         else:
             text += f", each with {100 * (per_round or 0):g}% of the clients"
-        if not options.script:
+        if isinstance(self.plan.epochs, list):
+            text += f" for {describe_schedule(self.plan.epochs)} epochs"
+        elif not options.script:
             text += f" for {counted(options.epochs, 'epoch')}"
+        if self.plan.rates:
+            text += f"; lr from {describe_schedule(self.plan.rates)}"
         for name in ("merger", "enough", "at_least", "deadline_s", "max_seconds"):
             if getattr(options, name) is not None:
                 text += f"; {name} {format_setting(getattr(options, name))}"
@@ -303,7 +308,8 @@ class Overview:
             yield f"tested by {_display_name(options.evaluate)}"
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
-            yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
+            rate = "a schedule" if self.plan.rates else f"lr {optimizer.defaults.get('lr')}"
+            yield f"{type(optimizer).__name__} with {rate}"
         yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
         loss = getattr(self.model, "criterion", None)
         if loss is not None and "failure" not in trial_findings(self._model.element):

@@ -26,6 +26,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "stacks_as": (("train",), None),
     "keeps_only_copies": ((), False),
     "trains_as_usual": (("train",), False),
+    "applies_lr": (("train",), False),
     "trains_in_stacks": (("train", "adjusted", "set_params", "update_params"), False),
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),

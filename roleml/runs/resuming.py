@@ -18,6 +18,8 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 NOTE = "settings.json"
+#: the options that may be lists with a value for each round
+_SCHEDULED = ("lr", "epochs", "num_epochs")
 _COMMANDS = ("experiment", "commands")
 
 
@@ -103,6 +105,8 @@ class Saved:
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
             if names == _COMMANDS or (is_rounds and (other_command or _has_increased(values))):
                 continue
+            if names[-1] in _SCHEDULED and _is_extended(values):
+                continue
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
             if MISSING in values and not any(
@@ -130,3 +134,9 @@ def commands_of(settings: Any) -> list[list[str]]:
 def _has_increased(old_and_new: Sequence[Any]) -> bool:
     """Return True if both values are integers, and the second is larger."""
     return all(isinstance(value, int) for value in old_and_new) and old_and_new[0] < old_and_new[1]
+
+
+def _is_extended(old_and_new: Sequence[Any]) -> bool:
+    """Return True if both values are lists, and the second begins with the first."""
+    old, new = old_and_new
+    return isinstance(old, list) and isinstance(new, list) and new[: len(old)] == old

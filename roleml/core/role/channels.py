@@ -23,6 +23,8 @@ MemberChange = Literal["joined", "left", "lost", "back"]
 
 #: attribute of a decorated method that holds its declaration
 MARK = "__roleml_channel__"
+#: The arg with the round of a run. An expanded handler only gets it in `**options`, so none has to know it.
+ROUND_HINT = "rml_round"
 
 
 class ChannelType(Enum):
@@ -163,6 +165,8 @@ def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handl
                 if accepted is not None and not (accepted.issuperset(args) and accepted.issuperset(payloads)):
                     args = {name: value for name, value in args.items() if name in accepted}
                     payloads = {name: value for name, value in payloads.items() if name in accepted}
+                if ROUND_HINT in args and _accepted(method) is not None:
+                    args = {name: value for name, value in args.items() if name != ROUND_HINT}
                 return method(self, caller, **args, **payloads)
         return method(*given, **keywords)
 

@@ -22,7 +22,6 @@ from roleml.library.federated.aggregator import (
 from roleml.library.federated.compat import mode_warning
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.schedules import Schedule
 from roleml.library.mergers.robust import (
     CoordinateMedian,
     MultiKrum,
@@ -34,6 +33,7 @@ from roleml.library.rounds.merger_rules import conflict_with_steps, sparse_updat
 from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
 from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.presence import CLIENT
+from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.scores import SCORES
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.pipeline import Pipeline

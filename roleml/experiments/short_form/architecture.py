@@ -30,6 +30,7 @@ from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.updates.pipeline import read_steps
 from roleml.library.updates.step import Stage
+from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -153,6 +154,11 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
             "architecture", f"is {name}, whose coordinator has no clients; add 'relationship_rules': {rule}"
         )
     if type(architecture) not in ARCHITECTURES.values():
+        rates = value_at(setup.options, "schedules", "lr")
+        if rates and not any(type(each.value) is list and each.value == rates for each in settings(layout)):
+            raise option_error(
+                "architecture", f"is {name}, whose 'build' gives the schedule of 'lr' to no role"
+            )
         layout = _with_check_of_options(layout, actor, setup, name)
     # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {

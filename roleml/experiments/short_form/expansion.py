@@ -43,6 +43,7 @@ from roleml.experiments.short_form.methods import (
 from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.schedules import rate_schedules
 from roleml.experiments.short_form.testing import compile_test, with_stored_preprocessing
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.architectures import ClientNames, Setup
@@ -284,10 +285,14 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         "dataset_validation": pooled_data.get("dataset_validation"),
         "dataset": pooled_data.get("dataset_test"),
     }
+    schedules = None
+    if plan.rates and model is not None:
+        schedules = rate_schedules(plan.rates, model)
     other_options: Config = {
         "clients": None,
-        "epochs": options.epochs,
-        "baselines": _baseline_options(plan, clients),
+        "epochs": plan.epochs,
+        "schedules": schedules,
+        "baselines": _baseline_options(plan, clients, schedules),
     }
     other_options |= participation_options(plan, architecture, steps)
 
@@ -365,7 +370,7 @@ def _dataset_configs(plan: Plan, *, of_clients: bool) -> Config:
     return datasets
 
 
-def _baseline_options(plan: Plan, clients: ClientNames) -> Config | None:
+def _baseline_options(plan: Plan, clients: ClientNames, schedules: Config | None) -> Config | None:
     """Return the coordinator's options for the local-only and pooled baselines, or None if they are off.
 
     Raises:
@@ -385,7 +390,7 @@ def _baseline_options(plan: Plan, clients: ClientNames) -> Config | None:
     if plan.options.script or not plan.has("test"):
         raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
     names = dict(zip(clients.actors or (), clients.names or (), strict=True))
-    baselines: Config = {"epochs": plan.options.epochs}
+    baselines: Config = {"epochs": plan.epochs, "schedules": schedules}
     if any(actor != name for actor, name in names.items()):
         baselines["names"] = names
     return without_empty(baselines)

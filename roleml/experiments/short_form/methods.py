@@ -253,7 +253,7 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
     check_model(example)
     if plan.data is not None:  # else each device tests it with its own records
         check_independence(example, plan.data.batches("train").dataset)
-    epochs = options.rounds * options.epochs
+    epochs = sum(plan.epochs) if isinstance(plan.epochs, list) else options.rounds * plan.epochs
     return {"epsilon": options.epsilon, "delta": options.delta, "epochs": epochs, "norm": options.clip or 1.0}
 
 

@@ -16,6 +16,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.schedules import base_rate
 from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
 from roleml.experiments.short_form.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.data.data import Data
@@ -548,6 +549,8 @@ def _scale_argument(plan: Plan, *, is_torch_module: bool) -> Config:
 def _training_arguments(plan: Plan) -> Config:
     """Return the user's options that go to the model's constructor, such as `loss`, `optimizer` and `lr`."""
     arguments = {name: plan.given[name] for name in _TORCH_OPTIONS if name in plan.given}
+    if plan.rates:
+        arguments["lr"] = base_rate(plan.rates)
     spec = plan.options.optimizer
     if isinstance(spec, Mapping):
         if spec.keys() != {"type", "options"}:

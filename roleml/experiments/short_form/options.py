@@ -10,11 +10,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems, UnknownKeyError
 from roleml.core.builders.keys import ACTOR
-from roleml.core.builders.value_types import Record, without_empty
+from roleml.core.builders.value_types import (
+    Integer,
+    Number,
+    Record,
+    without_empty,
+)
 from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
 from roleml.experiments.keys import SECTION
 from roleml.experiments.short_form.devices import ClientDevices, devices_section
 from roleml.library.data.options import DataOptions
+from roleml.library.rounds.schedules import NumberOrSchedule
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.shared.options import HelpGroup, Option
 from roleml.shared.suggestions import nearest
@@ -25,6 +31,7 @@ if TYPE_CHECKING:
 
 #: the name of the section
 FEDERATED = "federated"
+_SCHEDULE_TYPES = "str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float]"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,7 +123,13 @@ class Training(DataOptions):
         ),
     ] = None
     epochs: Annotated[
-        int, Option("the passes of a client over its data in a round", group=HelpGroup.ROUNDS, minimum=1)
+        Any,
+        Option(
+            "the passes of a client over its data in a round, or a schedule as for 'lr'",
+            group=HelpGroup.ROUNDS,
+            config_type=NumberOrSchedule(Integer(1)),
+            python_type=f"Integer | {_SCHEDULE_TYPES}",
+        ),
     ] = 1
     loss: Annotated[
         Any,
@@ -135,11 +148,13 @@ class Training(DataOptions):
         ),
     ] = None
     lr: Annotated[
-        float | None,
+        Any,
         Option(
-            "the learning rate; by default 0.05 for sgd, and else the optimiser's",
+            "the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: "
+            "0.1, warmup: 5}}; by default 0.05 for sgd, and else the optimiser's",
             group=HelpGroup.ROUNDS,
-            above=0,
+            config_type=NumberOrSchedule(Number(minimum=0, above=True)),
+            python_type=f"Number | {_SCHEDULE_TYPES}",
         ),
     ] = None
     fit: Annotated[
@@ -436,7 +451,14 @@ STUDY = _statistics_record()
 
 
 #: the options that may be written as `{type: ..., options: ...}`, with their default type
-_WITH_OPTIONS = {"algorithm": "fedavg", "architecture": "server", "optimizer": None, "merger": None}
+_WITH_OPTIONS = {
+    "algorithm": "fedavg",
+    "architecture": "server",
+    "optimizer": None,
+    "merger": None,
+    "lr": None,
+    "epochs": None,
+}
 
 
 def form_of(config: Mapping[str, Any]) -> Record:

@@ -15,6 +15,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
+from roleml.experiments.short_form.schedules import epochs_by_round, is_schedule, rates_by_round
 from roleml.experiments.short_form.start_from import EarlierModel
 from roleml.library.conductor.helpers import Template
 from roleml.library.data.data import Data, read
@@ -148,6 +149,20 @@ class Plan:
                 if os.path.exists(path):
                     return os.path.abspath(path)
         return value
+
+    @cached_property
+    def epochs(self) -> int | list[int]:
+        """The epochs of a round, or with a schedule those of each round. Raises ValueError if it is wrong."""
+        if is_schedule(self.options.epochs):
+            return epochs_by_round(self.options.epochs, self.options.rounds)
+        return int(self.options.epochs)
+
+    @cached_property
+    def rates(self) -> list[float] | None:
+        """The learning rate of each round, or None without a schedule. Raises ValueError if it is wrong."""
+        if is_schedule(self.options.lr):
+            return rates_by_round(self.options.lr, self.options.rounds)
+        return None
 
     @property
     def is_raw(self) -> bool:

@@ -12,6 +12,7 @@ from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
 from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.schedules import is_schedule
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.options import BatchOptions
 from roleml.library.prediction.saved import MODEL_FILE
@@ -144,6 +145,8 @@ def _tree_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
         )
     if not plan.has("validation"):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
+    if is_schedule(plan.options.lr):
+        raise option_error("lr", "is a schedule, and trees keep one rate; write a number")
     trees = {**_xgboost_parameters(plan), **(plan.options.model_args or {})}
     trees |= without_empty({"learning_rate": plan.options.lr})
     server_options: Config = {"rounds": 100}

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in
+from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
@@ -20,6 +22,8 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "test_only": "tester" in map(class_of, roles),
+        "schedules": any(_has_schedules(options_of(role)) for role in roles),
+        "named parameters": any(map(_has_optimizer_with_names, models)),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
@@ -38,6 +42,23 @@ def roles_in(config: Mapping[str, Any]) -> list[Any]:
     """Return the configurations of the roles of all actors in a run."""
     actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
     return [role for roles in actors for role in roles.values()]
+
+
+def _has_schedules(options: Mapping[str, Any]) -> bool:
+    """Return True if a role's options have schedules beyond those of the configurator of a1609ed9."""
+    for training in (options, options.get("baselines")):
+        if value_at(training, "schedules", "lr") or isinstance(value_at(training, "epochs"), list):
+            return True
+    return value_at(options, "hyperparams", BASE_LR) is not None
+
+
+def _has_optimizer_with_names(model: Any) -> bool:
+    """Return True if a model's configuration names an optimiser that takes `named_parameters`."""
+    name = value_at(model, "constructor_args", "optimizer")
+    if not isinstance(name, str):
+        return False
+    module, _, function = name.rpartition(".")  # the check of the run has imported the module
+    return takes_named_parameters(getattr(sys.modules.get(module), function, None))
 
 
 def _later_round_options(options: Mapping[str, Any]) -> Iterator[str]:

@@ -42,6 +42,8 @@ FEATURES = (
     "changing frozen weights",
     "shared layers",
     "merger",
+    "schedules",
+    "named parameters",
     "per_round",
     "enough",
     "at_least",

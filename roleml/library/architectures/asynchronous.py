@@ -168,7 +168,7 @@ class BufferedServer(Coordinator):
             arrivals = self.pool.arrivals
             chosen = self.turns.draw(concurrency - self.turns.busy, draws)
             self._versions |= dict.fromkeys(chosen, self.version)
-            answer = self.turns.next(total.requests(chosen, num_epochs=self.epochs))
+            answer = self.turns.next(total.requests(chosen, **self.training_options(this.number)))
             if answer is not None:
                 self._add_to_buffer(total, answer, this)
             elif self.turns.is_stalled():

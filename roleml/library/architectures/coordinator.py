@@ -17,6 +17,7 @@ from roleml.library.models.parameters import size_of
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.current_client import round_hint
 from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.participation import (
     Participation,
@@ -28,6 +29,7 @@ from roleml.library.rounds.pool import warn_that_all_failed
 from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
+from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
@@ -62,7 +64,7 @@ class Coordinator(BaseCoordinator):
     def __init__(
         self,
         rounds: int | None = None,
-        epochs: int = 1,
+        epochs: int | Sequence[int] = 1,
         algorithm: Any = "fedavg",
         optimizer: Any = None,
         merger: Any = None,
@@ -83,17 +85,25 @@ class Coordinator(BaseCoordinator):
         at_least: int | float | None = None,
         deadline_s: float | None = None,
         must_apply: Sequence[str] = (),
+        schedules: Mapping[str, Any] | None = None,
     ) -> None:
         """`Participation` and `FLCoordinator` explain the other options.
 
         Args:
-            epochs: the passes of a client over its data, each time that it trains.
+            epochs: the passes of a client over its data, each time that it trains; or a list with the
+                passes in each round.
             optimizer: the server's optimiser, such as `fedadam`: see `make_optimizer`.
             merger: a robust merger, such as `median`: see `merger_factory`.
             must_apply: the names of options, such as "merger", that only this role has got. The run stops
                 if its first round has not applied one of them.
+            schedules: further options of the clients' training, such as `lr`, each as a `Schedule`.
         """
+        self.__schedules = {name: Schedule(value) for name, value in (schedules or {}).items()}
+        if isinstance(epochs, Sequence):
+            self.__schedules["num_epochs"] = Schedule(epochs)
+            epochs = epochs[0]
         self.epochs = epochs
+        """The passes of a client over its data in the current round."""
         self.aggregation = Aggregation(
             self, algorithm=algorithm, updates=updates, optimizer=optimizer, merger=merger_factory(merger)
         )
@@ -116,6 +126,7 @@ class Coordinator(BaseCoordinator):
         # a subclass may have taken an option for itself
         given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
         self.__must_apply = [name for name in must_apply if given.get(name)]
+        self.__must_apply += schedules or ()
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
         self.__cancel_turns: list[Callable[[], object]] = []
@@ -151,8 +162,15 @@ class Coordinator(BaseCoordinator):
         quorum and the deadline hold for all groups together: see `RoundRunner.train_groups`.
         """
         self._round_runner.aggregation = self.aggregation  # a subclass may replace it
-        sums = self._round_runner.train_groups(this, groups, num_epochs=self.epochs)
+        options = Coordinator.training_options(self, this.number)  # an earlier subclass may use this name
+        sums = self._round_runner.train_groups(this, groups, **options)
         return [total.next_model() for total in sums]
+
+    def training_options(self, number: int) -> dict[str, Any]:
+        """Return the args for the clients' task `train2` in a round, such as `num_epochs` and `lr`."""
+        applied_options(self).update(self.__schedules)
+        scheduled = {name: schedule(number) for name, schedule in self.__schedules.items()}
+        return {"num_epochs": self.epochs, **scheduled, **round_hint(self, number)}
 
     def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
         """Call a task of clients, and yield answers until the quorum or the deadline. Count the bytes."""
@@ -324,6 +342,8 @@ class Coordinator(BaseCoordinator):
         this = self.aggregation.new_round(self.model().get_params(), number, cohort, known)
         this.nbytes = nbytes
         self.__errors = []
+        if "num_epochs" in self.__schedules:
+            self.epochs = self.__schedules["num_epochs"](number)
         self.train_round(this)
         if not (this.answers or this.late_answers):
             for answer in self.__errors or ():

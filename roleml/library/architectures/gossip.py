@@ -306,7 +306,7 @@ class GossipObserver(Observer):
     def train_round(self, this: Round) -> None:
         """Let all peers train and then average, or with `mode: push` let them take a round's turns."""
         start = {"run": self.runner.run_id, "kinds": self.aggregation.entries.kinds}
-        training = {"num_epochs": self.epochs, **self.algorithm.options()}
+        training = {**self.training_options(this.number), **self.algorithm.options()}
         if self.in_rounds:
             args = {"number": this.number, "start": start}
             self._mix_peers(this, args, self._train_peers(this, {**args, "training": training}))

@@ -183,8 +183,11 @@ class EdgeAggregator(Role):
 
     def _ask_clients(self, params: Any, this: Round, training: Mapping[str, Any]) -> PartialSum:
         """Let this group's clients train a model. Return their sum, which is empty if too few are there."""
+        options = dict(training)
+        by_round = options.pop("by_round", {})  # the options that follow a schedule
+        options |= by_round.get(str(this.number), {})
         try:
-            return self._runner.train_or_skip(this, params, **training)
+            return self._runner.train_or_skip(this, params, **options)
         except TooFewClientsError as error:
             if not self.pool.away():
                 raise
@@ -239,6 +242,11 @@ class Root(Coordinator):
         this.number += rounds - 1
         if not self.runner.available(self.upper.pool):
             self.upper.pool.wait_for(1)
+        training: dict[str, Any] = {"num_epochs": self.epochs}
+        by_round = {str(number): self.training_options(number) for number in range(first, first + rounds)}
+        if any(options != training for options in by_round.values()):
+            training["by_round"] = by_round
+        training |= self.algorithm.options()
         total = self.runner.delegate(
             this,
             self.upper,
@@ -247,7 +255,7 @@ class Root(Coordinator):
             first=first,
             rounds=rounds,
             kinds=self.aggregation.entries.kinds,
-            training={"num_epochs": self.epochs, **self.algorithm.options()},
+            training=training,
         )
         self.model().set_params(total.next_model())
 

@@ -25,7 +25,7 @@ class Server(Architecture):
             cls = "script-coordinator"
         else:
             cls = "coordinator"
-        of_others = {"epochs": None, "merger": None, "optimizer": None}
+        of_others = {"epochs": None, "schedules": None, "merger": None, "optimizer": None}
         share = setup.per_round
         names = setup.clients.names
         if isinstance(share, float) and names is not None and not share_of(len(names), share):
@@ -34,7 +34,9 @@ class Server(Architecture):
             )
         server = {
             "client-selector": "random-selector",
-            "configurator": setup.role("configurator", num_epochs=setup.options["epochs"]),
+            "configurator": setup.role(
+                "configurator", num_epochs=setup.options["epochs"], hyperparams=setup.options.get("schedules")
+            ),
             "aggregator": aggregator_role(setup.options.get("merger"), setup.options.get("optimizer")),
             "coordinator": setup.coordinator(cls, clients=setup.per_round or 1.0, **of_others),
         }

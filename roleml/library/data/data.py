@@ -152,6 +152,8 @@ class Data:
         transform = BatchTransform(self.schema, part, self.options)
         share = Share(self._take, indices, self.targets.y[indices], self.schema, transform)
         share.data = self
+        if self.clients:
+            share.client = self.clients.index(client) if isinstance(client, str) else client
         share.datasets = self.source.datasets
         return share
 

@@ -103,6 +103,8 @@ class Share:
     data: Any = None
     #: the `Datasets` whose items the samples are
     datasets: Any = None
+    #: the number of the client that has the samples, from 0; None for those of all clients
+    client: int | None = None
 
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: BatchTransform

@@ -9,7 +9,7 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
-from roleml.library.federated.schedules import Schedule, ScheduledNumber
+from roleml.library.rounds.schedules import Schedule, ScheduledNumber
 
 Configurations = dict[RoleInstanceID, dict[str, Any]]
 

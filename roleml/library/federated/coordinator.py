@@ -15,7 +15,6 @@ from roleml.core.role.exceptions import CallerError
 from roleml.library.algorithms.registry import has_own_travelling
 from roleml.library.compat import declared
 from roleml.library.federated.compat import AggregateProtocol, guess_mode
-from roleml.library.federated.schedules import Schedule, ScheduledNumber
 from roleml.library.federated.server_roles import ServerRoles
 from roleml.library.models.parameters import views_of
 from roleml.library.rounds.aggregation import Aggregation
@@ -25,6 +24,7 @@ from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.participation import require_count_or_share, why_clients_may_be_late
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.schedules import Schedule, ScheduledNumber
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error

@@ -11,6 +11,7 @@ from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.client_versions import ClientVersions
+from roleml.library.rounds.current_client import round_hint
 from roleml.library.rounds.round import Round
 from roleml.shared.shares import share_of
 
@@ -162,6 +163,9 @@ class ServerRoles:
             options = self.configure(clients, this.number)
         else:
             options = {}
+        hint = round_hint(self.role, this.number)
+        if hint:
+            options = {client: {**own, **hint} for client, own in options.items()}
         return {client: options[client] for client in clients if client in options}
 
     def begin(self, options: Mapping[str, Any]) -> None:

@@ -219,6 +219,11 @@ class EstimatorModel:
         if state_dict["steps"] is not None:
             self.estimator.t_ = state_dict["steps"]
 
+    @property
+    def reads_round(self) -> bool:
+        """True if the user's `fit` trains the model, and so may read `federated.client().round`."""
+        return self._fit is not None
+
     def train(self, data: Iterable[tuple[Any, Any]], **_: Any) -> dict[str, float]:
         """Train for one epoch on batches `(x, y)`. Return the metrics of the user's `fit`, or else `{}`."""
         if self._task == "classification":

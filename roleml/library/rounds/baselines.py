@@ -31,16 +31,18 @@ class Baselines:
         self,
         aggregation: Aggregation,
         scores: Sequence[str],
-        epochs: int = 1,
+        epochs: int | Sequence[int] = 1,
         names: Mapping[str, str] | None = None,
+        schedules: Mapping[str, Any] | None = None,
     ) -> None:
-        """`epochs` are those of a round. `names` has the name under which the result lists an actor."""
+        """`epochs` and `schedules` are those of the run. `names` has each actor's name in the result."""
         if aggregation.updates.private or aggregation.updates.secure:
             raise option_error("baselines", "would reveal the scores of single clients, which this run hides")
         self._aggregation = aggregation
         self._role = aggregation.role
         self._scores = list(scores)
         self._epochs = epochs
+        self._schedules = schedules
         self._names = names or {}
         self._pool = ClientPool(self._role)
 
@@ -65,6 +67,8 @@ class Baselines:
         test = {"part": "test", "scores": self._scores}
         training = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
         training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
+        if self._schedules:
+            training["schedules"] = self._schedules
         frozen = frozen_weights_of(model)
         if frozen is not None and frozen.record.changing:
             training["changing"] = sorted(frozen.record.changing)

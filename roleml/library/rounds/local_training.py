@@ -8,12 +8,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
+from roleml.core.role.channels import ROUND_HINT
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import (
@@ -32,6 +33,7 @@ from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
+from roleml.library.rounds.current_client import as_client
 from roleml.library.rounds.memory import Memory
 from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.rounds.seeding import seeded_training
@@ -148,6 +150,9 @@ class LocalTrainer:
         # then only the weights are read after the epochs, and their copy may take the gradients' place
         ends_early = not declared(algorithm, "changes_training") and declared(model, "params_are_state_dict")
         frozen = frozen_weights_of(model)
+        hyperparams = dict(request.options)
+        round_number = hyperparams.pop(ROUND_HINT, None)
+        training = request if round_number is None else replace(request, options=hyperparams)
 
         def run(prefix: str) -> dict[str, Any]:
             with nullcontext() if frozen is None else frozen.watching():
@@ -156,7 +161,7 @@ class LocalTrainer:
                 if finish is not None:
                     metrics = finish(self, model, prefix)
                 if metrics is None:
-                    metrics = self.run(model, data, request, prefix)
+                    metrics = self.run(model, data, training, prefix)
             if frozen is not None and sent is not None:
                 self._require_mergeable(frozen.record, algorithm)
             if ends_early:
@@ -164,7 +169,8 @@ class LocalTrainer:
             return metrics
 
         local = LocalTraining(self._role.id, model, run)
-        with _fixed_statistics(model) if self.private else nullcontext():
+        statistics = _fixed_statistics(model) if self.private else nullcontext()
+        with statistics, as_client(self._role, data, round_number):
             returned: object = algorithm.train(local, request.state)
         if not isinstance(returned, tuple | list) or len(returned) != 2:
             raise TypeError(

@@ -8,42 +8,24 @@ with `(weights, samples, metrics)` unless `last` is true.
 from __future__ import annotations
 
 import itertools
-import json
 import os
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from multiprocessing.connection import Connection
-from typing import Any, NamedTuple
+from typing import Any
 
 from roleml.library.data.data import Data, read
 from roleml.library.data.loading import FirstBatch
 from roleml.library.data.options import DIVISION
+from roleml.library.rounds.current_client import CLIENT, client
 from roleml.library.rounds.metrics import as_number
 from roleml.library.script_clients.weights import ArrayWeights, weights_in
 from roleml.shared.errors import option_error
 
-#: the environment variables with the `Client` of a script, the descriptor of its socket, and the run's seed
-CLIENT, SOCKET, SEED = "ROLEML_CLIENT", "ROLEML_SOCKET", "ROLEML_SEED"
+#: the environment variable with the descriptor of the socket
+SOCKET = "ROLEML_SOCKET"
 #: the environment variable with which a site owner's trial limits `Round.batches` to one batch
 ONE_BATCH = "ROLEML_ONE_BATCH"
-
-
-class Client(NamedTuple):
-    """The place of a script among simulated clients."""
-
-    number: int
-    """Counted from 0."""
-    total: int
-
-    @property
-    def seed(self) -> int:
-        """The seed of the run, for the script's own random numbers. Outside of a run, it is 0."""
-        return int(os.environ.get(SEED, "0"))
-
-
-def client() -> Client:
-    """Return the number of this client and that of all clients. Outside of simulations, this is `(0, 1)`."""
-    return Client(*json.loads(os.environ.get(CLIENT, "[0, 1]")))
 
 
 class _Share:

@@ -19,7 +19,8 @@ from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.bases import Kind
-from roleml.library.script_clients.loop import CLIENT, SEED, SOCKET
+from roleml.library.rounds.current_client import CLIENT, SEED
+from roleml.library.script_clients.loop import SOCKET
 from roleml.shared.children import POLL_S, Children, signal_name
 
 logger = logging.getLogger("roleml.scripts")

@@ -12,10 +12,10 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Message
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.schedules import Schedule
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.shared.deadline import Deadline

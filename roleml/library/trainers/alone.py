@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.role.channels import Task
+from roleml.core.role.channels import ROUND_HINT, Task
 from roleml.core.role.helpers import check_cancelled
+from roleml.core.role.types import Message
 from roleml.library.compat import validation_data
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.rounds.local_training import Request
@@ -35,15 +36,17 @@ class LoneTrainer(EpochTrainer):
         self,
         caller: RoleInstanceID,
         rounds: int,
-        num_epochs: int,
+        num_epochs: int | Sequence[int],
         goal: Mapping[str, Any],
         scores: Sequence[str] = (),
         returns_model: bool = False,
         changing: Sequence[str] = (),
+        schedules: Mapping[str, Any] | None = None,
     ) -> dict[str, Any]:
         """Train from the first weights, and answer like `evaluate` on the test part, or with the `update`.
 
         `goal` has the arguments of `Goal`. `changing` names the frozen weights that the training changes.
+        `num_epochs`, and the options in `schedules` such as `lr`, may be lists with a value for each round.
         Afterwards, the role has its first weights again.
         """
         self.require_public()
@@ -55,7 +58,11 @@ class LoneTrainer(EpochTrainer):
             self.current_epoch = -1
             while progress.rounds_done < rounds and aim.reached(progress) is None:
                 check_cancelled()
-                self._take_part(Request(caller, num_epochs))
+                options = {ROUND_HINT: progress.rounds_done}
+                # not a `Schedule`, since a message must not name a function to import
+                for name, value in {"num_epochs": num_epochs, **(schedules or {})}.items():
+                    options[name] = value[progress.rounds_done] if isinstance(value, Sequence) else value
+                self._take_part(Request.of(caller, Message(options, {})))
                 if frozen is not None and frozen.record.unreported:  # their first values are lost
                     raise changed_frozen_error(frozen.record.unreported, "a baseline")
                 progress.add(0.0, 0, None)

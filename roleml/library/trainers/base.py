@@ -21,6 +21,7 @@ from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import Kind, Testable, TrainableModel
 from roleml.library.models.entries import Entries
+from roleml.library.rounds.current_client import as_client
 from roleml.library.rounds.local_training import load_params, names_of
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.uncertainty import has_groups
@@ -165,7 +166,7 @@ class BaseModelMaintainer(Role):
             raise TypeError(
                 f"role {self.name!r} cannot test: {type(model).__qualname__} has no method 'test'"
             )
-        with self._test_passes.over(data()) as dataset:
+        with self._test_passes.over(data()) as dataset, as_client(self, dataset):
             metrics = model.test(dataset)
         return metrics, 1 if self._test_passes.samples is None else self._test_passes.samples
 

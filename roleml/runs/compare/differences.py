@@ -48,8 +48,9 @@ def relevant_settings(config: Any, path: tuple[Any, ...] = ()) -> Any:
                 left_out.add(key)
     if _TORCH_DEVICE.fullmatch(str(config.get("device"))):
         left_out.add("device")
-    if config.get("baselines") is None:  # the settings of earlier versions lack this default
-        left_out.add("baselines")
+    for key in ("baselines", "schedules", "launcher"):  # the settings of earlier versions lack these defaults
+        if config.get(key) is None:
+            left_out.add(key)
     if path == ("experiment", "actor") or (len(path) == 2 and path[0] == "profiles"):
         left_out |= {*_IGNORED_ACTOR_KEYS, *(key for key in config if key.startswith("log_"))}
     return {

@@ -14,7 +14,6 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import FedBN, LocalTraining, Scaffold, make_algorithm, near
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.schedules import Schedule
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.evaluation import Measuring
@@ -27,6 +26,7 @@ from roleml.library.rounds.metrics import (
     summary,
 )
 from roleml.library.rounds.round import Round, sizes
+from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.secure_sums import checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.secure.messages import KEY_BYTES, Field, PublicKeys, Receipt

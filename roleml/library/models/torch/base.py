@@ -19,6 +19,7 @@ from roleml.core.logs import warn_once
 from roleml.library.compat import declared
 from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
+from roleml.library.models.optimizers import BASE_LR, options_for_group
 from roleml.library.models.torch.attributes import Part, deep_copy, parts_in, restore, save
 from roleml.library.models.torch.devices import choose_device, move
 from roleml.library.models.torch.entry_kinds import module_kinds, origins
@@ -303,7 +304,8 @@ class SimpleTorchModel(FreeableModel, ABC):
         warn_of_misspelt(options.keys() - groups[0].keys(), groups[0])
         before = [{name: group[name] for name in options if name in group} for group in groups]
         for group, old_values in zip(groups, before, strict=True):
-            group.update({name: options[name] for name in old_values})
+            own = options_for_group(options, group.get("lr"))
+            group.update({name: own[name] for name in old_values})
         try:
             yield
         finally:
@@ -315,7 +317,7 @@ def warn_of_misspelt(unknown: Iterable[str], known: Iterable[str]) -> None:
     """Log a "did you mean" warning for each `unknown` optimiser option that resembles a `known` one."""
     for name in unknown:
         suggestion = nearest(name, sorted(known))
-        if suggestion:
+        if suggestion and name != BASE_LR:
             warn_once(logger, f"the optimiser has no option {name!r}; did you mean {suggestion!r}?")
 
 

@@ -42,7 +42,7 @@ class SimpleTorchXYTrainableModel(SimpleTorchModel):
     Hyperparameters that the optimiser has, such as `lr`, apply to this epoch. Others are ignored.
     """
 
-    trains_as_usual = True
+    applies_lr = trains_as_usual = True
     """True if `train` only steps the optimiser on the loss of each batch, from new gradients."""
 
     @property

@@ -56,7 +56,7 @@ _loading = threading.Lock()
 class PretrainedModel(SimpleTorchModel):
     """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`."""
 
-    trains_as_usual = True
+    applies_lr = trains_as_usual = True
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,

@@ -9,6 +9,8 @@ from typing import Any
 import torch
 from torch.optim import SGD, Adam, AdamW, Optimizer
 
+from roleml.library.models.optimizers import options_for_group
+
 Tensors = dict[str, torch.Tensor]
 
 OPTIMIZERS = (SGD, Adam, AdamW)
@@ -45,6 +47,7 @@ class UpdateRule:
     def with_options(self, options: Mapping[str, Any], known: Set[str]) -> UpdateRule:
         """Return these optimiser settings overridden by `options`, such as `lr`, if named in `known`."""
         if options:
+            options = options_for_group(options, self.lr)
             return replace(self, **_float_options(options, options.keys() & known))
         return self
 

@@ -17,6 +17,7 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_metrics
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
+from roleml.library.models.optimizers import takes_named_parameters
 from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch, clear_gradients
 from roleml.library.models.torch.calls import (
     batch_to_device,
@@ -62,7 +63,7 @@ SGD_LR = 0.05
 class ModuleModel(SimpleTorchXYModel):
     """A model around any module that maps a batch of samples to a batch of outputs."""
 
-    trains_as_usual = can_drop_gradients = True
+    trains_as_usual = applies_lr = can_drop_gradients = True
 
     #: the result of the trial: see `probe_module`
     __found: Mapping[str, Any] = MappingProxyType({})
@@ -196,6 +197,11 @@ class ModuleModel(SimpleTorchXYModel):
         That needs the default training loop: plain batches `(x, y)`, and no `fit` function of the user.
         """
         return self._fit is None and not self.__found.get("arranges")
+
+    @property
+    def reads_round(self) -> bool:
+        """True if the user's `fit` trains the model, and so may read `federated.client().round`."""
+        return self._fit is not None
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
         """Train for one epoch, and return metrics such as `loss`. `options` such as `lr` apply to it only."""
@@ -497,7 +503,8 @@ def make_optimizer(
 ) -> Optimizer:
     """Make an optimiser of the parameters that are not frozen.
 
-    `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name.
+    `optimizer` is a name in `OPTIMIZERS`, a class or function, or its dotted name. A function whose first
+    parameter is called `named_parameters` gets pairs of a name and a parameter.
     """
     constructor = resolve_option(optimizer, OPTIMIZERS, "optimizer")
     if not callable(constructor):
@@ -511,7 +518,13 @@ def make_optimizer(
         options["lr"] = lr
     elif constructor is torch.optim.SGD:
         options.setdefault("lr", SGD_LR)
-    trained = [weight for weight in module.parameters() if weight.requires_grad]
+    while isinstance(module, Rescaled | _Logits):  # the names are those of the user's module
+        module = module.module
+    trained: list[Any] = [
+        (name, weight) for name, weight in module.named_parameters() if weight.requires_grad
+    ]
+    if not takes_named_parameters(constructor):
+        trained = [weight for _, weight in trained]
     if not trained:
         raise ValueError("the model has no parameters to train; unfreeze some, or add adapters")
     instance: Optimizer = constructor(trained, **options)

@@ -2,15 +2,46 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Annotated, Any
 
-from roleml.core.builders.value_types import FUNCTION, Anything, Either, ListOf, MappingOf, Number
+from roleml.core.builders.errors import Problems
+from roleml.core.builders.value_types import FUNCTION, Anything, Either, Kind, ListOf, MappingOf, Number
+from roleml.library.rounds.decays import DECAYS, Decay, make_decay
 from roleml.shared.importing import load
 
 _STEPS = MappingOf(Anything(), Anything(), "rounds to numbers")
 #: The annotation of an option that is a number, or a `Schedule` of numbers.
 ScheduledNumber = Annotated[Any, Either((Number(), ListOf(Number(), "numbers"), _STEPS, FUNCTION))]
+
+
+@dataclass(frozen=True)
+class NumberOrSchedule:
+    """The type of an option that is a `number`, or a `Schedule`, whose values it does not check."""
+
+    number: Kind
+
+    def accepts(self, value: Any) -> bool:
+        return self._has_form_of_schedule(value) or self.number.accepts(value)
+
+    def expected(self) -> str:
+        return f"{self.number.expected()}, or a schedule"
+
+    def check(self, value: Any, path: tuple[Any, ...], problems: Problems) -> None:
+        if not self._has_form_of_schedule(value):
+            self.number.check(value, path, problems)
+
+    def schema(self) -> dict[str, Any]:
+        function = {"type": "string", "pattern": r"\.[^\d]"}
+        return {"anyOf": [self.number.schema(), {"type": "array"}, {"type": "object"}, function]}
+
+    @staticmethod
+    def _has_form_of_schedule(value: Any) -> bool:
+        if isinstance(value, str):
+            return value in DECAYS or re.search(r"\.\D", value) is not None
+        return callable(value) or isinstance(value, list | tuple | Mapping)
 
 
 class Schedule:
@@ -21,12 +52,14 @@ class Schedule:
     - `0.1`: the same value in all rounds;
     - `[0.1, 0.1, 0.05]`: a value for each round;
     - `{0: 0.1, 20: 0.01}`: 0.1 at first, and 0.01 from round 20 on;
+    - `{type: cosine, options: {start: 0.1, warmup: 5, rounds: 50}}`: also `linear` and `exponential`;
     - `my_module.halving`: a function that is called with the round. To pass options, write
       `{type: my_module.cosine, options: {rounds: 50}}`, which creates such a function.
     """
 
-    def __init__(self, value: Any) -> None:
-        """
+    def __init__(self, value: Any, rounds: int | None = None) -> None:
+        """`rounds` is the length of the run, which named schedules such as `cosine` take as their own.
+
         Raises:
             ValueError: a mapping has no value for round 0.
             TypeError, ValueError, ModuleNotFoundError, AttributeError: the function does not exist.
@@ -35,6 +68,10 @@ class Schedule:
         #: all possible values, if they are known without calling a function
         self.values: list[Any] = list(value) if isinstance(value, list | tuple) else [value]
         self._function: Callable[[int], Any] | None = None
+        if _describes_object(value) and isinstance(value["type"], str) and "." not in value["type"]:
+            value = make_decay(value["type"], value.get("options") or {}, rounds)
+        #: True for a schedule such as `cosine`
+        self.is_named = isinstance(value, Decay)
         if callable(value) or (isinstance(value, str) and "." in value) or _describes_object(value):
             self._function = load(value, Callable)
             self.values = []
