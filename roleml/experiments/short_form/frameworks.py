@@ -49,7 +49,7 @@ def check_keras_options(plan: Plan) -> None:
             "algorithm",
             f"is {algorithm}, which needs torch's hooks, and a Keras model has none; use fedavg or fedadam",
         )
-    obstacle = _common_obstacle(plan)
+    obstacle = _obstacle_to_keras(plan)
     if obstacle:
         raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
 
@@ -118,14 +118,14 @@ def _obstacle_to_lightning(plan: Plan, module: Any) -> str | None:
 
 
 def _obstacle_to_keras(plan: Plan) -> str | None:
-    """Return the setting that treats a Keras model on the torch backend as a torch module, or None."""
+    """Return the setting that rules out Keras's `fit`, such as "'script'", or None."""
     options = plan.options
     if plan.is_raw:
         return "the raw batches"
     if options.fit and takes_optimizer(plan):
         return "the parameter 'optimizer' of 'fit'"
     if _is_of_torch(options.loss) or _is_of_torch(value_at(options.optimizer, "type") or options.optimizer):
-        return "the 'loss' or 'optimizer' of torch"
+        return "a 'loss' or 'optimizer' that is not of Keras"
     if options.start_from and model_file(plan.located(options.start_from)).suffix == ".safetensors":
         return "the torch weights of 'start_from'"
     return _common_obstacle(plan)

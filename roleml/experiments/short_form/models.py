@@ -21,6 +21,7 @@ from roleml.experiments.short_form.frameworks import (
     trains_with_lightning,
 )
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.schedules import base_rate
 from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
 from roleml.experiments.short_form.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.data.data import Data
@@ -195,7 +196,7 @@ def _keras_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
 def _lightning_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     """Return the configuration of the model that wraps a `LightningModule`, such as `example`."""
     stored = plan.decisions.model_arguments
-    max_epochs = stored.get("max_epochs") or plan.options.rounds * plan.options.epochs
+    max_epochs = stored.get("max_epochs") or plan.total_epochs
     arguments = _module_arguments(plan, example, {**wrapper_args, "max_epochs": max_epochs}, LIGHTNING)
     config: Config = {"class": LIGHTNING, "constructor_args": arguments | _training_arguments(plan)}
     if _sample_arguments(plan) is None:
@@ -608,6 +609,8 @@ def _scale_argument(plan: Plan, *, is_torch_module: bool) -> Config:
 def _training_arguments(plan: Plan) -> Config:
     """Return the user's options that go to the model's constructor, such as `loss`, `optimizer` and `lr`."""
     arguments = {name: plan.given[name] for name in _TORCH_OPTIONS if name in plan.given}
+    if plan.rates:
+        arguments["lr"] = base_rate(plan.rates)
     spec = plan.options.optimizer
     if isinstance(spec, Mapping):
         if spec.keys() != {"type", "options"}:

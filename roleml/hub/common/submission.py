@@ -44,6 +44,8 @@ FEATURES = (
     "Lightning",
     "Keras",
     "merger",
+    "schedules",
+    "named parameters",
     "per_round",
     "enough",
     "at_least",

@@ -19,7 +19,7 @@ def loaders_of(data_module: Any) -> dict[str, Any]:
     Its random numbers, as for `random_split`, are the same in each process.
 
     Raises:
-        ValueError: it has no loader, several for one split, or a hook that changes the batches.
+        TypeError, ValueError: it has no loader, several for one split, or a hook that changes the batches.
     """
     name = type(data_module).__name__
     for hook in _BATCH_HOOKS:
@@ -45,12 +45,12 @@ def loaders_of(data_module: Any) -> dict[str, Any]:
 
 
 def _single_loader(data_module: Any, hook: str) -> Any:
-    """Return the loader from a method such as `val_dataloader`, or None. Raise ValueError for several."""
+    """Return the loader from a method such as `val_dataloader`, or None. Raise TypeError for several."""
     loaders = getattr(data_module, hook)()
     if isinstance(loaders, list | tuple) and len(loaders) <= 1:
         return next(iter(loaders), None)
     if isinstance(loaders, list | tuple | Mapping):
-        raise ValueError(
+        raise TypeError(
             f"{type(data_module).__name__}.{hook} returns several loaders; return one, or train in a 'script'"
         )
     return loaders

@@ -103,6 +103,8 @@ class Share:
     data: Any = None
     #: the `Datasets` whose items the samples are
     datasets: Any = None
+    #: the number of the client that has the samples, from 0; None for those of all clients
+    client: int | None = None
 
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: BatchTransform
@@ -184,6 +186,7 @@ class Batches(DatasetBatchView):
             index_sampler=sampler_for(client, seed, shuffle=is_training and options.shuffle),
         )
         self.is_for_training = is_training
+        self.is_for_test = part in ("test", "all")
         self.joins_single = is_training and not options.drop_last
         self.prefetch = options.prefetch
         #: a last batch with fewer samples belongs to the one before it

@@ -5,7 +5,6 @@ Keras is imported within the functions, since its import fails until the user ha
 
 from __future__ import annotations
 
-import inspect
 import itertools
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -225,7 +224,7 @@ class KerasModel:
 
     @contextmanager
     def fixed_statistics(self) -> Iterator[None]:
-        """Freeze the statistics of batch normalisation within the context. Its scale and shift still learn."""
+        """Freeze the statistics of batch normalisation in the context. Its scale and shift still learn."""
         with ExitStack() as undo:
             for layer in layers_of(self.network, "BatchNormalization"):
                 if layer.trainable:
@@ -244,18 +243,16 @@ class KerasModel:
                 undo.callback(setattr, optimizer, "learning_rate", values_of([optimizer.learning_rate])[0])
                 optimizer.learning_rate = lr
             if self._fit is not None:
-                return self._train_with_function(data)
+                return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}
             return _scalar_metrics(self.network.fit(batches, shuffle=False, verbose=0))
 
-    def _train_with_function(self, data: Iterable[Any]) -> dict[str, float]:
-        """Train for one epoch with the user's `fit`, and return its metrics."""
-        options = {}
-        if "optimizer" in inspect.signature(self._fit).parameters:
-            options["optimizer"] = self.network.optimizer
-        return _scalar_metrics(self._fit(self.network, self._batches_for_user(data), **options))
+    @property
+    def reads_round(self) -> bool:
+        """True if the user's `fit` trains the model, and so may read `federated.client().round`."""
+        return self._fit is not None
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Return the loss, the compiled metrics and a classifier's `accuracy`, or `{}` without batches."""

@@ -23,6 +23,7 @@ from roleml.library.data.counting import samples_in
 from roleml.library.models.arrays import leaves
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
+from roleml.library.models.optimizers import options_for_group
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.devices import move
@@ -54,6 +55,7 @@ _SPLIT_IN_NAME = re.compile(r"^(train|training|val|valid|validation|test)[_/]|[_
 class LightningModel(ModuleModel):
     """A model that uses the steps, optimisers, schedulers and logged metrics of a `LightningModule`."""
 
+    applies_lr = reads_round = True
     allows_views = False  # its hooks may keep any state, so simulated clients cannot share one module
 
     def build_model(  # type: ignore[override]  # the options of this model
@@ -157,7 +159,7 @@ class LightningModel(ModuleModel):
         """
         network = self._network
         epoch = self._progress.get("epochs", 0)
-        if self._lr is not None:
+        if self._lr is not None and not self._replacements:
             options.setdefault("lr", self._lr)
         hooks = {**self._replacements, "validation_step": None}
         if self._has_started:
@@ -214,7 +216,7 @@ class LightningModel(ModuleModel):
         if not stages:
             return {}
         stage = stages[0]
-        if getattr(data, "part", None) in ("test", "all"):
+        if getattr(data, "is_for_test", False):
             stage = stages[-1]
         metrics = _EpochMetrics()
         callbacks = {f"on_{stage}_batch_end": metrics.add_named_loss}
@@ -278,7 +280,7 @@ class LightningModel(ModuleModel):
         return {}
 
     def state_dict(self) -> dict[str, Any]:
-        """Return a checkpoint with the weights, the trainer's progress, and what `on_save_checkpoint` adds."""
+        """Return a checkpoint: the weights, the trainer's progress, and what `on_save_checkpoint` adds."""
         state = super().state_dict()
         added = {"state_dict": dict(state["module"])}
         self._network.on_save_checkpoint(added)
@@ -327,10 +329,9 @@ class _EpochMetrics:
     def result(self, trainer: Any) -> dict[str, float]:
         """Return the means, and the metrics that Lightning has reduced over the epoch."""
         means = {name: total / self._samples[name] for name, total in self._sums.items()}
-        for name, value in _logged_metrics(trainer).items():
-            if value != self._logged_in_last_step.get(name):
-                means[name] = value
-        return means
+        logged = _logged_metrics(trainer).items()
+        of_epoch = {name: value for name, value in logged if value != self._logged_in_last_step.get(name)}
+        return means | of_epoch
 
     def _add_training_step(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
         """Count the metrics that a training step has logged, and its loss."""
@@ -388,7 +389,8 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
             for group in optimizer.param_groups:
                 names = options.keys() & group.keys()
                 undo.callback(group.update, {name: group[name] for name in names})
-                group.update({name: options[name] for name in names})
+                own = options_for_group(options, group.get("lr"))
+                group.update({name: own[name] for name in names})
         for config in trainer.lr_scheduler_configs:
             scheduler = config.scheduler
             # OneCycleLR raises an error after its last step, which a fast or resumed client may pass

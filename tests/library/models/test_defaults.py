@@ -17,6 +17,8 @@ from sklearn.linear_model import SGDClassifier
 from roleml.library import models
 from roleml.library.data.digits import DigitsDataset, MNIST5kDataset
 from roleml.library.models import bases
+from roleml.library.models.keras import KerasModel
+from roleml.library.models.lightning import LightningModel
 from roleml.library.models.torch.pretrained import PretrainedModel
 from roleml.library.models.zoo.vgg import VGGModel
 
@@ -84,9 +86,10 @@ def images(goal: Goal, part: Any) -> tuple[Any, Any]:
 
 
 # Pretrained models read texts. They learn in tests/examples/test_lora.py.
+# Models of Keras and Lightning bring their own settings. They learn in tests/frameworks.
 @pytest.mark.parametrize(
     "cls",
-    [each for each in all_models() if each not in (VGGModel, PretrainedModel)],
+    [each for each in all_models() if each not in (VGGModel, PretrainedModel, KerasModel, LightningModel)],
     ids=lambda cls: cls.__name__,
 )
 def test_a_model_learns_with_its_defaults(cls: type[Any]) -> None:

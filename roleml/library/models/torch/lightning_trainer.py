@@ -130,7 +130,7 @@ def _counters(trainer: Any) -> list[Any]:
 
 
 def _own_callbacks(module: Any, states: Mapping[str, Any]) -> list[Any]:
-    """Return the result of `configure_callbacks` with its saved `states`, without what the run does itself."""
+    """Return the module's callbacks with their saved `states`, except those whose work the run does."""
     classes = lightning_package_of(module).callbacks
     configured = type(module).configure_callbacks(module) or []
     if isinstance(configured, classes.Callback):

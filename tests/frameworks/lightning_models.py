@@ -1,0 +1,119 @@
+"""A user's Lightning modules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import lightning
+import torch
+from torch import nn
+from torch.nn import functional
+
+
+class Classifier(lightning.LightningModule):
+    """It has batch normalisation, Adam, a scheduler, and a loss that reads the trainer's counters."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.net = nn.Sequential(nn.Linear(4, 8, bias=False), nn.BatchNorm1d(8), nn.Linear(8, 3))
+        generator = torch.Generator().manual_seed(0)
+        for weight in self.parameters():
+            nn.init.normal_(weight, std=0.5, generator=generator)
+
+    def forward(self, x: Any) -> Any:
+        return self.net(x)
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        smoothing = 1 / (2 + self.current_epoch + self.global_step)
+        loss = functional.cross_entropy(self(batch[0]), batch[1], label_smoothing=smoothing)
+        self.log_dict({"train_loss": loss, "train_input": batch[0].mean()})
+        return loss
+
+    def configure_optimizers(self) -> Any:
+        adam = torch.optim.Adam(self.parameters(), 0.05)
+        return [adam], [torch.optim.lr_scheduler.MultiStepLR(adam, [2, 4], 0.5)]
+
+
+class OneCycle(Classifier):
+    def configure_optimizers(self) -> Any:
+        adam = torch.optim.Adam(self.parameters())
+        cycle = torch.optim.lr_scheduler.OneCycleLR(adam, 0.1, self.trainer.estimated_stepping_batches)
+        return [adam], [{"scheduler": cycle, "interval": "step"}]
+
+
+class TwoOptimizers(Classifier):
+    def __init__(self) -> None:
+        super().__init__()
+        self.automatic_optimization = False
+
+    def training_step(self, batch: Any, index: int) -> None:
+        for optimizer in self.optimizers():
+            optimizer.zero_grad()
+            self.manual_backward(super().training_step(batch, index))
+            optimizer.step()
+
+    def configure_optimizers(self) -> Any:
+        return [torch.optim.Adam(part.parameters(), 0.02) for part in (self.net[:2], self.net[2])]
+
+
+class WithHooks(Classifier):
+    def setup(self, stage: str) -> None:
+        self.net = Classifier().net
+        self.net[1].eval().requires_grad_(False)
+
+    def on_train_start(self) -> None:
+        self.net[0].weight.data *= 2
+
+    def on_train_end(self) -> None:
+        self.net[2].bias.data += 1
+
+
+class Validating(Classifier):
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log("val_loss", functional.multi_margin_loss(self(batch[0]), batch[1]))
+
+    def test_step(self, batch: Any, _: int) -> None:
+        self.log_dict({"test_loss": self(batch[0]).square().mean(), "test/input": batch[0].mean()})
+
+    def configure_optimizers(self) -> Any:
+        adam = torch.optim.Adam(self.parameters(), 0.05)
+        plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(adam)
+        return {"optimizer": adam, "lr_scheduler": plateau, "monitor": "val_loss"}
+
+    def configure_callbacks(self) -> Any:
+        return lightning.pytorch.callbacks.EarlyStopping("val_loss")
+
+
+class Usual(Classifier):
+    """It trains as RoleML trains a plain module."""
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        return functional.cross_entropy(self(batch[0]), batch[1])
+
+    def configure_optimizers(self) -> Any:
+        return torch.optim.SGD(self.parameters(), 0.05)
+
+
+class WithoutForward(lightning.LightningModule):
+    def __init__(self) -> None:
+        super().__init__()
+        self.net = nn.Linear(4, 4)
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        return functional.mse_loss(self.net(batch[0]), batch[0])
+
+    def configure_optimizers(self) -> Any:
+        return torch.optim.Adam(self.parameters(), 0.05)
+
+
+class Autoencoder(WithoutForward):
+    def forward(self, x: Any) -> Any:
+        return self.net(x)
+
+
+class Binary(Classifier):
+    def forward(self, x: Any) -> Any:
+        return self.net(x)[:, 0]
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        return functional.binary_cross_entropy_with_logits(self(batch[0]), batch[1])
