@@ -21,6 +21,9 @@ from tests.frameworks.samples import (
     train_in_order,
 )
 
+# Keras's `get_weights` causes this warning on the torch backend.
+pytestmark = pytest.mark.filterwarnings("ignore:__array__ implementation:DeprecationWarning")
+
 
 def fit(model: Any, data: Any, epochs: int = 1) -> Any:
     model.fit(*data, batch_size=8, epochs=epochs, shuffle=False, verbose=0)

@@ -72,7 +72,7 @@ class Validating(Classifier):
     def validation_step(self, batch: Any, _: int) -> None:
         self.log("val_loss", functional.multi_margin_loss(self(batch[0]), batch[1]))
 
-    def test_step(self, batch: Any, _: int) -> None:
+    def test_step(self, batch: Any, index: int) -> None:
         self.log_dict({"test_loss": self(batch[0]).square().mean(), "test/input": batch[0].mean()})
 
     def configure_optimizers(self) -> Any:

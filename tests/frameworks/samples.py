@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,11 @@ from roleml import federated
 def points(size: int, seed: int = 0) -> tuple[Any, Any]:
     x = np.random.default_rng(seed).normal(size=(size, 4)).astype(np.float32)
     return x, x[:, :3].argmax(axis=1)
+
+
+def read(path: str) -> tuple[Any, Any]:
+    """Return the samples of a site, whose file ends with their seed."""
+    return points(40, int(Path(path).read_text().split()[-1]))
 
 
 CLIENTS = [points(32, 1), points(48, 2)]

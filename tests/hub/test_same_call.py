@@ -9,6 +9,7 @@ import importlib
 import json
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -34,6 +35,7 @@ from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
 from tests.federated import tutorial_tasks
 from tests.hub.world import World, world_on
+from tests.programs import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -141,6 +143,40 @@ def test_a_survey_finds_the_format_of_a_simulation(mine: Any, name: str) -> None
     assert (surveyed.options, surveyed.module_arguments) == (simulated.options, simulated.module_arguments)
     for key in ("task", "classes", "shape"):
         assert surveyed.schema[key] == simulated.schema[key]
+
+
+#: a program, since Keras keeps its backend for the rest of a process
+WITH_FRAMEWORK = """
+import numpy as np
+from roleml import federated
+from {module} import {factory} as build
+from samples import points, read
+
+options = dict(model=build(), reader=read, rounds=2, validation=0, batch_size=8)
+simulated = federated.train(data={paths}, **options)
+real = federated.train(data="scans", **options, **{hub})
+x = points(20)[0]
+np.testing.assert_allclose(real.predict_proba(x), simulated.predict_proba(x), atol=1e-4)
+"""
+FRAMEWORKS = [("keras_models", "build"), ("lightning_models", "Classifier")]
+
+
+@pytest.mark.parametrize(("module", "factory"), FRAMEWORKS if RUNS_ALL else FRAMEWORKS[:1])
+@pytest.mark.usefixtures("warm_starts")
+def test_a_model_of_another_framework_predicts_the_same_after_sites(
+    world: World, module: str, factory: str, tmp_path: Path
+) -> None:
+    for name in (module, "samples"):
+        shutil.copy(ROOT / f"tests/frameworks/{name}.py", tmp_path)
+    paths = list(map(str, give_task(world, "points")))
+    hub = json.dumps(at_hub(world), default=str)
+    (tmp_path / "call.py").write_text(
+        WITH_FRAMEWORK.format(module=module, factory=factory, paths=paths, hub=hub)
+    )
+    result = subprocess.run(
+        [sys.executable, "call.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_a_model_is_trained_continued_and_tested_without_any_sample(

@@ -16,6 +16,7 @@ import numpy as np
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import are_distributions, as_array, as_metrics, leaves
 from roleml.library.models.bases import Kind
+from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras_copies import assign, copy_model, custom_objects_of, values_of
 from roleml.library.models.own_code import contents_of
@@ -284,8 +285,7 @@ class KerasModel:
 
     def scores(self, x: Any) -> Any:
         """Return the probabilities of the classes, in the second dimension, or the predicted numbers."""
-        with self._in_use():
-            outputs = np.asarray(self.network.predict_on_batch(self._inputs(x)), np.float64)
+        outputs = self._outputs(x).astype(np.float64)
         if self._task == "regression" and not self.predicts_one_class:
             return outputs
         if outputs.ndim == 1:
@@ -302,6 +302,16 @@ class KerasModel:
         if self._width == 1:
             probabilities = np.concatenate([1 - probabilities, probabilities], axis=-1)
         return np.moveaxis(probabilities, -1, 1)
+
+    def _outputs(self, x: Any) -> Any:
+        """Return the model's outputs for a batch in inference mode, as an array."""
+        with self._in_use():
+            if not is_instance_by_name(self.network, "torch.nn", "Module"):
+                return self.network.predict_on_batch(self._inputs(x))
+            import torch
+
+            with torch.no_grad():  # Keras's own conversion of tensors makes NumPy 2 warn
+                return as_array(self.network.predict_step((self._inputs(x),)))
 
     def _gives_probabilities(self) -> bool:
         """Tell from the last layer and the loss whether the outputs are probabilities, and not logits."""

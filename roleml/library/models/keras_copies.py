@@ -6,6 +6,7 @@ Keras's own pickles lose the state of dropout, and cannot find classes that the 
 from __future__ import annotations
 
 import copy
+import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from types import FunctionType
@@ -37,7 +38,13 @@ class Blueprint:
             "trainable": [variable.trainable for variable in model.variables],
             "optimizer": optimizer_values,
         }
-        self._arguments = (config, custom_objects_of(model, config), state, safe_mode)
+        self._arguments = (
+            keras.backend.backend(),
+            config,
+            custom_objects_of(model, config),
+            state,
+            safe_mode,
+        )
 
     def build(self) -> Any:
         """Return a new model that equals the described one."""
@@ -48,9 +55,15 @@ class Blueprint:
 
 
 def rebuild(
-    config: Mapping[str, Any], custom_objects: Mapping[str, Any], state: Mapping[str, Any], safe_mode: bool
+    backend: str,
+    config: Mapping[str, Any],
+    custom_objects: Mapping[str, Any],
+    state: Mapping[str, Any],
+    safe_mode: bool,
 ) -> Any:
     """Build the model of a `Blueprint`. Submitted runs call this, so its name and arguments must stay."""
+    if "keras" not in sys.modules:  # its default is TensorFlow
+        os.environ.setdefault("KERAS_BACKEND", backend)
     import keras
 
     model = keras.saving.deserialize_keras_object(copy.deepcopy(config), dict(custom_objects), safe_mode)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import warnings
 from collections.abc import Iterator, Mapping
@@ -68,6 +69,7 @@ def new_trainer(
     # a callback of the module would replace one of the same class
     callback = type("RoleMLCallback", (lightning.Callback,), {})()
     vars(callback).update(callbacks or {})
+    environments = importlib.import_module(f"{lightning.__name__}.plugins.environments")
     devices: Any = 1
     if device.type == "cuda" and device.index is not None:
         devices = [device.index]
@@ -78,7 +80,7 @@ def new_trainer(
                 devices=devices,
                 max_epochs=max_epochs,
                 callbacks=[callback],
-                plugins=[lightning.plugins.environments.LightningEnvironment()],  # one process, also in Slurm
+                plugins=[environments.LightningEnvironment()],  # one process, also in Slurm
                 logger=lightning.loggers.logger.DummyLogger(),
                 log_every_n_steps=0,
                 num_sanity_val_steps=0,
