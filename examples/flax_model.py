@@ -42,11 +42,13 @@ class FlaxModel:
         return {"loss": float(loss_of(self.net, x, y)), "accuracy": float(accuracy)}
 
     def get_params(self):
-        return [np.array(weight) for weight in jax.tree.leaves(nnx.state(self.net, nnx.Param))]
+        weights = jax.tree.leaves(nnx.state(self.net, nnx.Param))
+        return {str(position): np.array(weight) for position, weight in enumerate(weights)}
 
     def set_params(self, params):
+        weights = [jax.numpy.array(params[str(position)]) for position in range(len(params))]
         structure = jax.tree.structure(nnx.state(self.net, nnx.Param))
-        nnx.update(self.net, jax.tree.unflatten(structure, map(jax.numpy.array, params)))
+        nnx.update(self.net, jax.tree.unflatten(structure, weights))
 
 
 if __name__ == "__main__":

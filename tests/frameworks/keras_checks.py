@@ -37,7 +37,7 @@ def assert_same(first: Any, second: Any, tolerance: float = 1e-5) -> None:
 
 def test_one_client_ends_with_the_weights_of_its_own_fit() -> None:
     model = fit(build(), CLIENTS[1])  # so the optimiser and the dropout have a state
-    run = train_in_order(model, CLIENTS[:1], epochs=2)
+    run = train_in_order(model, CLIENTS[:1], epochs=2, device="cpu")
     assert_same(run.model, fit(model, CLIENTS[0], epochs=6))
 
 
@@ -109,11 +109,15 @@ def test_a_model_without_compile_learns_two_classes_of_images_with_the_channels_
     assert np.mean(run.predict(x) == y) > 0.85
 
 
+def squared_error(y: Any, outputs: Any) -> Any:
+    return (y - outputs) ** 2
+
+
 def test_a_regression_keeps_its_unit() -> None:
     x = CLIENTS[0][0]
     data = x, 5 + 3 * x[:, 0]
     model = keras.Sequential([keras.layers.Dense(1, kernel_initializer="zeros")])
-    model.compile("sgd", lambda y, outputs: (y - outputs) ** 2)
+    model.compile("sgd", squared_error)
     run = train_in_order(model, [data], test=data)
     np.testing.assert_allclose(run.predict(x), fit(model, data, 3).predict_on_batch(x)[:, 0], atol=1e-5)
 
@@ -148,6 +152,7 @@ def test_too_few_outputs_are_refused() -> None:
         train_in_order(build, [(CLIENTS[0][0], np.arange(32) % 4)])
 
 
+@pytest.mark.filterwarnings("ignore:The object being serialized")
 def test_bytecode_does_not_travel_to_sites() -> None:
     model = keras.Sequential([keras.Input((4,)), keras.layers.Lambda(lambda x: 2 * x)])
     with pytest.raises(CommandError, match="pass a function"):

@@ -74,6 +74,14 @@ def test_labels_keep_the_type_that_the_step_needs() -> None:
     assert_same(train_in_order(mine.Binary, [data], test=data).model, fit(mine.Binary(), data, epochs=3))
 
 
+def test_labels_keep_their_shape_and_their_sign() -> None:
+    x = CLIENTS[0][0]
+    for labels in (3 * x[:, :1] + 1, np.sign(x[:, :1])):
+        run = train_in_order(mine.Regressor, [(x, labels)], test=(x, labels))
+        assert_same(run.model, fit(mine.Regressor(), (x, labels), epochs=3))
+        assert len(run.predict(x)) == len(x)
+
+
 def test_a_resumed_run_is_the_same_run() -> None:
     train_in_order(mine.Classifier, rounds=1, checkpoint="state")
     resumed = train_in_order(mine.Classifier, checkpoint="state", resume=True)
@@ -117,7 +125,9 @@ def test_a_plain_training_has_a_warning(options: dict[str, Any], caplog: pytest.
 
 
 def test_noise_for_records_runs_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    assert train_in_order(mine.Autoencoder, of="records", epsilon=8, rounds=1).result["epsilon"] <= 8
+    module = mine.Usual()
+    module.net = torch.nn.Linear(4, 3)
+    assert train_in_order(module, of="records", epsilon=8, rounds=1).result["epsilon"] <= 8
     assert "because of 'of: records'" in caplog.text
 
 

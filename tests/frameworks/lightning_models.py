@@ -117,3 +117,11 @@ class Binary(Classifier):
 
     def training_step(self, batch: Any, _: int) -> Any:
         return functional.binary_cross_entropy_with_logits(self(batch[0]), batch[1])
+
+
+class Regressor(Classifier):
+    def forward(self, x: Any) -> Any:
+        return self.net(x)[:, :1]
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        return (self(batch[0]) - batch[1]).square().mean()

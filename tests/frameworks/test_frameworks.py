@@ -18,7 +18,7 @@ from tests.programs import ROOT
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
 
 #: Each model takes a second to compile on JAX, so it runs only the checks that depend on the backend.
-ON_JAX = "own_fit or averages or resumed or noise or flax"
+ON_JAX = "own_fit or averages or flax"
 
 
 @pytest.mark.parametrize(("backend", "other"), [("torch", "lightning"), ("jax", "flax")])

@@ -60,7 +60,26 @@ def adapt_data_to_model(plan: Plan) -> Plan:
             return with_raw_batch_options(plan, module)
         if loss_needs_signed_labels(plan, data):
             return _switch_to_raw_batches(plan, module)
+        if trains_with_lightning(plan, module) and _preprocessing_changes_labels(data):
+            raw_plan = _switch_to_raw_batches(plan, module)
+            if _try_model(raw_plan) != _Fit.FAILS:
+                return raw_plan
         return _choose_format_by_trial(plan, data, module)
+
+
+def _preprocessing_changes_labels(data: Data) -> bool:
+    """Tell whether a loss that is written for the user's labels could misread the preprocessed ones.
+
+    That is so if a column becomes a vector, or if floats or signed labels become the numbers of classes.
+    """
+    labels = data.source.labels
+    if labels is None or labels.dtype == object or isinstance(data.source, TableSource):
+        return False
+    encoded = data.targets.y
+    if labels.shape != encoded.shape:
+        return True
+    are_quantities = labels.dtype.kind == "f" or "-1" in data.schema.classes
+    return data.schema.task == "classification" and are_quantities and bool((labels != encoded).any())
 
 
 def _has_data_modules(source: Any) -> bool:

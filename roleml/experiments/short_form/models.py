@@ -367,7 +367,7 @@ def _try_module(plan: Plan, data: Data, wrapper: str, arguments: Config) -> tupl
             sample = data.sample(size)
             model = build_model({"class": wrapper, "constructor_args": {**arguments, "sample": sample}})
             if wrapper == LIGHTNING:
-                model.try_steps(sample, len(data.schema.classes))
+                model.try_steps(sample)
         except (TypeError, ValueError) as error:
             failure = failure or error
             if isinstance(error, SwappedDimensionsError):

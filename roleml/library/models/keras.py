@@ -95,8 +95,11 @@ class KerasModel:
             if self._device not in (None, "auto"):
                 import keras
 
-                kind, _, index = str(self._device).replace("cuda", "gpu").partition(":")
-                scopes.enter_context(keras.device(f"{kind}:{index or 0}"))
+                name = str(self._device)
+                if keras.backend.backend() != "torch":
+                    kind, _, index = name.replace("cuda", "gpu").partition(":")
+                    name = f"{kind}:{index or 0}"
+                scopes.enter_context(keras.device(name))
             yield
 
     def _try_forward(self, x: Any, classes: int) -> Any:
@@ -349,7 +352,7 @@ class KerasModel:
         if first is None:
             return None
         if self.network.steps_per_execution > 1:  # else Keras uses up batches to build its metrics
-            self.network.test_on_batch(*first)
+            self.network.evaluate(*first, verbose=0)
         return (pair for pair in itertools.chain([first], pairs))
 
     def _batches_for_user(self, data: Iterable[Any]) -> list[Any]:

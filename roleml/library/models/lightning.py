@@ -25,6 +25,7 @@ from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
 from roleml.library.models.optimizers import options_for_group
 from roleml.library.models.torch.attributes import deep_copy
+from roleml.library.models.torch.batches import BroadcastWatch
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.lightning_trainer import (
@@ -120,23 +121,19 @@ class LightningModel(ModuleModel):
         """The facts that running the module on a real batch has shown: see `ModuleModel`."""
         return self._unscored or super().findings
 
-    def try_steps(self, batch: Any, classes: int) -> None:
-        """Run `training_step` on a batch without training, and raise ValueError if it fails.
-
-        If the loss ignores the labels of the `classes`, as that of an autoencoder does, the `findings` say
-        that the outputs are not predictions.
-        """
+    def try_steps(self, batch: Any) -> None:
+        """Run `training_step` on a batch without training, and raise ValueError if it fails."""
         try:
-            loss = self._measure_training_step([batch]).get("loss")
-            if loss is None or not classes or type(batch) is not tuple or not self.has_scores:
-                return
-            x, y = batch
-            if self.scores(x).shape[1:2] > (classes,):
-                other_loss = self._measure_training_step([(x, (y + 1) % classes)]).get("loss")
-                if other_loss == loss:
-                    self._unscored = {**_UNSCORED, "raw": False}
+            with BroadcastWatch() as watch:
+                self._measure_training_step([batch])
         except FAILURES as error:
             raise ValueError(f"Lightning fails on a batch: {type(error).__name__}: {error}") from error
+        if watch.has_seen and not isinstance(batch, RawBatch):
+            warn_once(
+                logger,
+                "training_step combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output "
+                "with the labels of all samples; write labels.reshape(outputs.shape) in it",
+            )
 
     def describe_training(self) -> str:
         """Return a phrase for a run's summary that says which parts of the module train it."""
