@@ -99,7 +99,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             partial = make_algorithm(description.method.algorithm).partial is True
             warnings = [*warnings, *label_warnings(plan, description, model)]
             warnings += loss_warnings(plan, description, model)
-            warnings += framework_warnings(plan, model)
+            warnings += framework_warnings(plan, model, sample)
     return Validated(experiment.as_validated(description), plan, model, partial, check_warnings, warnings)
 
 
@@ -133,7 +133,7 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
             model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
-            for text in framework_warnings(plan, model):
+            for text in framework_warnings(plan, model, sample):
                 logger.warning("%s", text)
     _log_leaks(sample)
     return experiment.as_validated()

@@ -127,7 +127,7 @@ def test_a_plain_training_has_a_warning(options: dict[str, Any], caplog: pytest.
 def test_noise_for_records_runs_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     module = mine.Usual()
     module.net = torch.nn.Linear(4, 3)
-    assert train_in_order(module, of="records", epsilon=8, rounds=1).result["epsilon"] <= 8
+    assert train_in_order(module, of="records", epsilon=8, shuffle=None, rounds=1).result["epsilon"] <= 8
     assert "because of 'of: records'" in caplog.text
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from roleml.experiments.short_form.methods import method_of, takes_optimizer
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import make_algorithm
-from roleml.library.data.data import not_warning
+from roleml.library.data.data import Data, not_warning
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.files import model_file
 from roleml.library.models.frameworks import is_keras_model, lightning_package_of, overrides_hook
@@ -34,7 +34,9 @@ def trains_with_keras(plan: Plan, model: Any) -> bool:
     """Tell whether the user's model is a Keras model that is not trained as a plain torch module."""
     if not is_keras_model(model):
         return False
-    return not is_instance_by_name(model, "torch.nn", "Module") or _obstacle_to_keras(plan) is None
+    if not is_instance_by_name(model, "torch.nn", "Module"):
+        return True
+    return not plan.is_raw and _obstacle_to_keras(plan) is None
 
 
 def check_keras_options(plan: Plan) -> None:
@@ -54,10 +56,13 @@ def check_keras_options(plan: Plan) -> None:
         raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
 
 
-def framework_warnings(plan: Plan, model: Any) -> Iterator[str]:
-    """Yield warnings if the user's model, within RoleML's `model`, will not train as it says itself."""
-    if isinstance(model, KerasModel):
-        yield from _rescaling_warnings(plan, model)
+def framework_warnings(plan: Plan, model: Any, data: Data | None) -> Iterator[str]:
+    """Yield warnings if the user's model, within RoleML's `model`, will not train as it says itself.
+
+    `data` has samples, if this machine has any. Those of the plan may be at real sites.
+    """
+    if isinstance(model, KerasModel) and data is not None:
+        yield from _rescaling_warnings(data, model)
     if plan.options.script or not is_instance_by_name(
         model, "roleml.library.models.torch.wrapped", "ModuleModel"
     ):
@@ -66,8 +71,9 @@ def framework_warnings(plan: Plan, model: Any) -> Iterator[str]:
     if model.scales_target:
         module = module.module
     if is_keras_model(module):
+        reason = _obstacle_to_keras(plan) or "the raw batches"
         yield (
-            f"because of {_obstacle_to_keras(plan)}, the Keras model trains as a plain torch module: "
+            f"because of {reason}, the Keras model trains as a plain torch module: "
             "without what 'compile' has set, and with dropout and batch normalisation in inference mode"
         )
     elif _has_training_step(plan, module) and not plan.given.keys() >= {"loss", "optimizer"}:
@@ -79,14 +85,14 @@ def framework_warnings(plan: Plan, model: Any) -> Iterator[str]:
             )
 
 
-def _rescaling_warnings(plan: Plan, model: KerasModel) -> Iterator[str]:
+def _rescaling_warnings(data: Data, model: KerasModel) -> Iterator[str]:
     """Yield a warning if a Keras model divides pixels by 255 that are from 0 to 1 already."""
     scales = [layer.scale for layer in layers_of(model.network, "Rescaling")]
-    if plan.data is None or not any(isinstance(scale, float) and scale < 0.01 for scale in scales):
+    if not any(isinstance(scale, float) and scale < 0.01 for scale in scales):
         return
-    with not_warning(plan.data.warnings):
-        samples = plan.data.sample(plan.data.options.batch_size)[0]
-    if samples.max() <= 1 or plan.schema.mean:
+    with not_warning(data.warnings):
+        samples = data.sample(data.options.batch_size)[0]
+    if samples.max() <= 1 or data.schema.mean:
         yield (
             "the samples are scaled already, and the model's layer Rescaling shrinks them again; remove "
             "that layer, or pass arrays of floats from 0 to 255"
@@ -120,8 +126,6 @@ def _obstacle_to_lightning(plan: Plan, module: Any) -> str | None:
 def _obstacle_to_keras(plan: Plan) -> str | None:
     """Return the setting that rules out Keras's `fit`, such as "'script'", or None."""
     options = plan.options
-    if plan.is_raw:
-        return "the raw batches"
     if options.fit and takes_optimizer(plan):
         return "the parameter 'optimizer' of 'fit'"
     if _is_of_torch(options.loss) or _is_of_torch(value_at(options.optimizer, "type") or options.optimizer):

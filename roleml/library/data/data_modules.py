@@ -30,7 +30,7 @@ def loaders_of(data_module: Any) -> dict[str, Any]:
             )
     with rng_state.preserved():  # a download draws numbers only the first time
         data_module.prepare_data()
-    loaders = {}
+    loaders: dict[str, Any] = {}
     for stage, splits in (("fit", ["train", "validation"]), ("test", ["test"])):
         defined = [split for split in splits if overrides_hook(data_module, _LOADER_HOOKS[split], _CLASS)]
         if not defined:

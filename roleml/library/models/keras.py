@@ -321,7 +321,7 @@ class KerasModel:
         if self._ends_with_probabilities:
             return True
         if "crossentropy" in self._loss_name:
-            settings = getattr(self._loss, "get_config", dict)()
+            settings: Any = getattr(self._loss, "get_config", dict)()
             return not settings.get("from_logits")
         return self._loss_name in ("bce", "mse", "meansquarederror")
 
@@ -395,7 +395,7 @@ def _build_optimizer(optimizer: Any, arguments: Mapping[str, Any], lr: float | N
     import keras
 
     if type(optimizer) is str and "." not in optimizer:
-        cls = type(keras.optimizers.get(optimizer))
+        cls: Any = type(keras.optimizers.get(optimizer))
     else:
         cls = as_definition(optimizer)
     if not (isinstance(cls, type) and issubclass(cls, keras.Optimizer)):
