@@ -54,6 +54,7 @@ EXAMPLES = [
     Example("allreduce/config.yaml", "start --num_rounds 3"),
     Example("fedbuff/config.yaml", "start --num_steps 3"),
     Example("drift/config.yaml", "start --num_rounds 1"),
+    Example("vertical/config.yaml", "call owner train epochs=1"),
     Example("split/config.yaml", "start --num_rounds 1"),
     Example("moving/config.yaml", "start --num_rounds 4 --move_after 0"),
 ]

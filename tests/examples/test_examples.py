@@ -311,6 +311,33 @@ def test_split_learning_gives_the_same_weights_as_training_the_whole_model(
         torch.testing.assert_close(ours, theirs, rtol=0, atol=1e-5)
 
 
+def test_vertical_learning_equals_pooled_training_and_reveals_the_labels(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    vertical = module_of("vertical", "vertical", monkeypatch)
+    x, y = torch.tensor(vertical.digit_columns(0, 1)), torch.tensor(vertical.digit_labels())
+    pooled = torch.zeros(64, 10, dtype=torch.float64, requires_grad=True)
+    optimizer = torch.optim.SGD([pooled], lr=0.5)
+    for rows in torch.tensor(vertical.TRAINING_ROWS).split(60):
+        optimizer.zero_grad()
+        torch.nn.functional.cross_entropy(x[rows] @ pooled, y[rows]).backward()
+        optimizer.step()
+    weights, guessed = {}, {}
+
+    class Curious(vertical.Party):
+        @rml.Service(expand=True)
+        def backward(self, caller: Any, rows: Any, gradient: Any) -> None:
+            super().backward(caller, rows, gradient)
+            weights[self.id] = torch.tensor(self.weights)
+            guessed.update(zip(rows, gradient.argmin(axis=1), strict=True))
+
+    monkeypatch.setattr(vertical, "Party", Curious)
+    carry_out("vertical/config.yaml", "call owner train epochs=1")
+    joined = torch.cat([weights[party] for party in sorted(weights)])
+    torch.testing.assert_close(joined, pooled, rtol=0, atol=1e-10)
+    assert guessed == {row: int(y[row]) for row in vertical.TRAINING_ROWS}
+
+
 def test_no_update_is_lost_while_an_edge_moves() -> None:
     result = carry_out("moving/config.yaml", "start --num_rounds 6 --move_after 2").result
     assert result["updates"] == 6 * 10
