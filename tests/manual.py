@@ -30,6 +30,7 @@ NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
     "runs the tests or the benchmarks": r": (make unit|make bench|make papers|python benchmarks/steps)",
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
+    "needs Slurm": r"^cluster\.md: ",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the machines of a hub and its devices": r"^(standing-devices|site-record|site-network)\.md: ",
@@ -45,6 +46,7 @@ SHORTER = {
     r"(sweep \S*stragglers\.yaml --set architecture=)\S*,(\w+ .*)": r"\1\2 --seeds 1 --set rounds=2",
     r"(sweep \S*offline\.yaml) .*": r"\1 --set architecture=async --set clients=10 --set rounds=2",
     r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
+    r"(ddp\.py --launcher .)torchrun(.*) --clients 2": r"\1python -m torch.distributed.run\2 --clients 1",
     r"(simulate study\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",
 }

@@ -64,6 +64,8 @@ class TrainKeywords(TypedDict, total=False):
     """a Python file with a loop over federated.rounds; each client runs it."""
     script_args: Sequence[Any] | Array | None
     """the command line of the script."""
+    launcher: str | None
+    """the command that runs each simulated client's script, such as 'torchrun --nproc-per-node 2'."""
     algorithm: str | Mapping[str, Any] | type | Algorithm | None
     """fedavg, fedprox, scaffold, fednova, fedbn, ditto, fedadam, fedyogi, fedadagrad, fedavgm, a subclass
     of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: histograms or bagging (default:

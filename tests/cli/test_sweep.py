@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from roleml.cli.command import setting
 from roleml.cli.main import main, parser
 from roleml.cli.sweep.command import carry_out, plan
+from roleml.shared.children import is_running
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
@@ -222,3 +225,49 @@ def test_seed_is_the_first_seed_and_not_the_number_of_runs(folder: Path) -> None
     assert seeds("--see", "3") == [0, 1, 2]
     with pytest.raises(CommandError, match="--seed has no effect"):
         seeds("--seed", "3", "--set", "seed=1,2")
+
+
+#: It starts its job in another folder, and does not pass signals on. While `hold` exists, seed 1 is queued.
+LAUNCHER = """
+echo "$@" >> jobs
+case "$*" in *seed=1) [ -e hold ] && sh -c 'echo $$ > pid; mv pid queued; exec sleep 300';; esac
+cd /
+"$@"
+"""
+
+
+@pytest.mark.timeout(240)
+def test_an_interrupted_sweep_cancels_the_jobs_of_its_launcher_and_continues_later(folder: Path) -> None:
+    Path("launch.sh").write_text(LAUNCHER)
+    Path("hold").touch()
+    words = ["sweep", "config.yaml", "--seeds", "2", "-j", "1", "-o", "out", "--launcher", "sh launch.sh"]
+    with subprocess.Popen([sys.executable, "-m", "roleml", *words]) as sweep:
+        while not Path("queued").exists() and sweep.poll() is None:
+            time.sleep(0.05)
+        sweep.terminate()
+    assert sweep.returncode == 143
+    assert not is_running(int(Path("queued").read_text()), "sleep")
+    Path("hold").unlink()
+    assert main(words) == 0
+    assert [line[-6:] for line in Path("jobs").read_text().splitlines()] == ["seed=0", "seed=1", "seed=1"]
+
+
+@pytest.mark.parametrize(
+    ("launcher", "code", "message"),
+    [
+        ("true", 1, "a launcher that waits"),
+        ("no-srun -n 1", 2, "needs the program 'no-srun'"),
+        ("", 2, "write a command"),
+    ],
+)
+def test_a_launcher_that_runs_nothing_is_an_error(
+    folder: Path,
+    launcher: str,
+    code: int,
+    message: str,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(pool, "RESULT_DELAY_S", 0)
+    assert main(["sweep", "config.yaml", "--launcher", launcher]) == code
+    assert message in capsys.readouterr().err

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -44,6 +44,7 @@ examples:
     --set 'algorithm=fedavg,{type: fedprox, options: {mu: 0.1}}'
   roleml sweep study.yaml --set updates=int8,tiny -x bytes --target 0.9
   roleml sweep config.yaml --clock virtual --seeds 200
+  roleml sweep config.yaml --seeds 5 --launcher 'srun --gpus 1'
   roleml sweep search.yaml
 
 search.yaml is a random search that ends bad runs early:
@@ -111,7 +112,12 @@ def register(commands: Any) -> None:
         "--jobs",
         type=at_least(1),
         metavar="N",
-        help="number of runs at a time (default: as many as there are cores for)",
+        help="number of runs at a time (default: as many as there are cores for; with --launcher, 32)",
+    )
+    add(
+        "--launcher",
+        metavar="COMMAND",
+        help="start each run through this command, such as 'srun --gpus 1'; the folder must be shared",
     )
     add(
         "-o",
@@ -128,10 +134,15 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
+    from roleml.shared.launchers import launcher_command
     from roleml.simulation.sweep.options import find_config, read_sweep
     from roleml.simulation.sweep.plan import incomparable
     from roleml.simulation.sweep.ranking import EarlyEnd, refuse_test_metric
 
+    try:
+        launcher = [] if arguments.launcher is None else launcher_command(arguments.launcher)
+    except ValueError as error:
+        raise CommandError(str(error), of=error) from error
     options = read_sweep(find_config(arguments.config))
     refuse_test_metric(options.metric)
     check_output(arguments)
@@ -160,7 +171,7 @@ def run(arguments: argparse.Namespace) -> int:
     failed: list[PlannedRun] = []
     with StopSignals() as signals:
         try:
-            carry_out(open_runs, arguments.jobs, signals, early, failed.append)
+            carry_out(open_runs, arguments.jobs, signals, early, failed.append, launcher)
         except Interruption as interruption:
             if is_search and failed:
                 list_faults(runs, failed)
@@ -279,15 +290,18 @@ def carry_out(
     signals: StopSignals,
     early: EarlyEnd | None = None,
     on_failure: Callable[[PlannedRun], object] = lambda _: None,
+    launcher: Sequence[str] = (),
 ) -> int:
     """Carry out the runs, print a line for each one that has ended, and return the number of failures."""
-    from roleml.simulation.sweep.pool import carried_out, jobs_for, reason
+    from roleml.simulation.sweep.pool import LAUNCHED_JOBS, carried_out, jobs_for, reason
 
+    if launcher:  # the cores of this machine do not matter
+        jobs = jobs or LAUNCHED_JOBS
     jobs = jobs_for(runs, jobs)
     if runs:
         say(f"{counted(len(runs), 'run')}, {jobs} at a time")
     began_s, failed = time.monotonic(), 0
-    with closing(carried_out(runs, jobs, signals, early)) as ended:
+    with closing(carried_out(runs, jobs, signals, early, launcher)) as ended:
         for number, (each, code) in enumerate(ended, 1):
             left_s = (time.monotonic() - began_s) / number * (len(runs) - number)
             left = f"; about {_minutes(left_s)} left" if number < len(runs) else ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -59,6 +60,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
+from roleml.shared.launchers import launcher_command
 from roleml.shared.system_errors import is_disk_full
 
 if TYPE_CHECKING:
@@ -328,7 +330,7 @@ def _refuse_unused_training_options(plan: Plan) -> None:
     if plan.options.script:
         plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
     else:
-        plan.refuse({"script_args"}, "without 'script'")
+        plan.refuse({"script_args", "launcher"}, "without 'script'")
     if plan.options.fit and not takes_optimizer(plan):
         plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
 
@@ -412,6 +414,10 @@ def _script_role(plan: Plan) -> Config:
         if not os.path.isfile(arguments["script"]):
             raise option_error("script", f"is {options.script}, and there is no such file", FileNotFoundError)
         arguments |= {**plan.share, "clients": plan.clients}
+        if options.launcher is not None:
+            command = launcher_command(options.launcher, folder=plan.folder)
+            is_path = os.sep in shlex.split(options.launcher)[0]  # actors may work in another folder
+            arguments["launcher"] = shlex.join(command) if is_path else options.launcher
     if options.data is not None:
         arguments["data"] = plan.reading
     return {

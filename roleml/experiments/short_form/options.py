@@ -186,6 +186,14 @@ class Training(DataOptions):
     script_args: Annotated[
         Sequence[Any] | None, Option("the command line of the script", group=HelpGroup.MODEL)
     ] = None
+    launcher: Annotated[
+        str | None,
+        Option(
+            "the command that runs each simulated client's script, such as 'torchrun --nproc-per-node 2'",
+            group=HelpGroup.MODEL,
+            on_sites=False,
+        ),
+    ] = None
 
     algorithm: Annotated[
         Any,

@@ -30,6 +30,7 @@ from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.runs.run import Run
 from roleml.shared.children import Child, Children, signal_name
+from roleml.shared.launchers import SITE_LAUNCHER
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
@@ -86,6 +87,7 @@ def process_environment(settings: DeviceSettings, machine_folder: Path, broker: 
     """Return the environment variables for the process of a run, which connects to the URL `broker`."""
     environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
     environment.pop("ROLEML_BROKER", None)
+    environment[SITE_LAUNCHER] = settings.launcher or ""
     if settings.sites:
         environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)
     if environment.get("ROLEML_KEYS"):

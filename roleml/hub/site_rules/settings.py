@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import os
 import re
+import shlex
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -29,6 +30,7 @@ from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
+from roleml.shared.launchers import launcher_command
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
 
@@ -155,6 +157,9 @@ class DeviceSettings(Rules, Settings):
     accept_keys: Annotated[
         str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
     ] = field(default=None, kw_only=True)
+    launcher: Annotated[
+        str | None, "the command that runs training scripts here, such as torchrun --nproc-per-node 4"
+    ] = field(default=None, kw_only=True)
 
     def without_login(self) -> DeviceSettings:
         """Return the settings without the keys that may have passwords, for the file of a run's job."""
@@ -269,6 +274,12 @@ def _validate_and_convert(
     problems.raise_if_any()
     values = without_empty(document)
     values |= read_rules(values, problems)
+    if "launcher" in values:
+        try:
+            search_path = values.get("environment", {}).get("PATH")
+            values["launcher"] = shlex.join(launcher_command(values["launcher"], search_path, base))
+        except ValueError as error:
+            problems.add(("launcher",), str(error))
     problems.raise_if_any()
     if is_file:
         values = {key: [] for key in _ADMITTING if key in document} | values

@@ -171,6 +171,8 @@ class Batches(DatasetBatchView):
     """The batches `(x, y)` of a split. `shuffle` and `drop_last` apply only to the training split."""
 
     dataset: Share
+    #: In a script with several ranks: gets the function that draws a pass, and returns this rank's batches.
+    divider: Callable[[Callable[[], Iterator[list[int]]]], Iterator[list[int]]] | None = None
 
     def __init__(self, share: Share, part: str, options: BatchOptions, client: int | None, seed: int) -> None:
         """Set up the batching of the dataset `share`, which belongs to the split `part`.
@@ -233,7 +235,10 @@ class Batches(DatasetBatchView):
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
         share = self.dataset
-        batches = self._index_batches()
+        if self.divider is None:
+            batches = self._index_batches()
+        else:
+            batches = self.divider(self._index_batches)
         if self.prefetch:
             read = _prefetch(self.__read, batches, self.prefetch)
         else:

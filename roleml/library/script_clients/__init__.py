@@ -1,1 +1,1 @@
-"""Training scripts as clients: `loop` runs within a script, `process` starts it, `roles` use it."""
+"""Training scripts as clients: `loop` runs within a script, `process` makes it a model, `roles` use it."""

@@ -2,33 +2,25 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
 import logging
 import os
-import sys
-from collections import deque
+import threading
 from collections.abc import Mapping, Sequence
-from multiprocessing.connection import Pipe
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from roleml.core.logs import warn_once
-from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.bases import Kind
-from roleml.library.rounds.current_client import CLIENT, SEED
-from roleml.library.script_clients.loop import SOCKET
-from roleml.shared.children import POLL_S, Children, signal_name
+from roleml.library.rounds.current_client import current_round
+from roleml.library.script_clients.ranks import merge_answers
+from roleml.library.script_clients.supervision import RunningScript
+from roleml.shared.errors import option_error
+from roleml.shared.launchers import SITE_LAUNCHER, launcher_command
 
 logger = logging.getLogger("roleml.scripts")
-
-#: The number of lines of a script's error output that its failure shows.
-LAST_LINES = 12
-#: The time that a script has to end after SIGTERM.
-STOP_S = 2.0
 
 
 class Script:
@@ -40,6 +32,7 @@ class Script:
         client: the number of this client in a simulation, from 0, among `clients`.
         data: the `source` of this client's data, and options to read them.
         seed: changes the division of the data. The script reads it as `federated.client().seed`.
+        launcher: a command that runs the file in place of `python`, such as `torchrun --nproc-per-node 2`.
     """
 
     def __init__(
@@ -50,11 +43,15 @@ class Script:
         clients: int = 1,
         data: Mapping[str, Any] | None = None,
         seed: int = 0,
+        launcher: str | None = None,
     ) -> None:
         self._command = [os.path.abspath(script), *map(str, arguments)]
         self._client, self._data = (client, clients), {**({"seed": seed} if seed else {}), **(data or {})}
         self._seed = seed
-        self._process: _Process | None = None
+        self._process: RunningScript | None = None
+        self._launcher = _choose_launcher(launcher)
+        self._starting = threading.Lock()
+        self._is_closed = False
         self._first: tuple[dict[str, Any], Mapping[str, Kind]] | None = None
         self._params: Mapping[str, Any] = {}
         self.samples: int | None = None
@@ -80,6 +77,7 @@ class Script:
         """Set the weights for the next round. Raises ValueError if the script's model has others."""
         own = self.first()[0]
         for name, value in params.items():
+            name = _own_name(name, own)
             if name not in own or own[name].shape != tuple(value.shape):
                 found = f"the shape {own[name].shape}" if name in own else "no such entry"
                 raise ValueError(
@@ -93,109 +91,59 @@ class Script:
     def train(self, data: Any, **_: Any) -> dict[str, float]:
         """Let the script run one pass of its loop. Raises RuntimeError if it ends instead."""
         sent, given = self._arrays(), self.get_params()
-        arrays, self.samples, metrics = self._ready().ask((sent, False))
+        answers = self._ready().ask((sent, False, current_round()))
+        arrays, self.samples, metrics = merge_answers(answers)
         if self.samples and all(np.array_equal(each, arrays[name]) for name, each in sent.items()):
             warn_once(
                 logger,
                 "a round has not changed the model; train the object that federated.rounds got. "
                 "With Lightning, make a new Trainer in each round",
             )
+        server_names = {_own_name(name, arrays): name for name in given}
+        arrays = {server_names.get(name, name): each for name, each in arrays.items()}
         self._params = {name: as_like(each, given.get(name, each)) for name, each in arrays.items()}
         return dict(metrics)
 
     def finish(self) -> None:
         """End the loop with the current weights, and wait for the rest of the script."""
-        self._ready().finish((self._arrays(), True))
+        self._ready().finish((self._arrays(), True, None))
 
     def close(self) -> None:
-        """End the process."""
+        """End all processes of the script for good. Any thread may call this, also during the start."""
+        with self._starting:
+            self._is_closed = True
         if self._process is not None:
             self._process.close()
 
     def _arrays(self) -> dict[str, Any]:
-        return {name: as_array(value) for name, value in self.get_params().items()}
+        return {
+            _own_name(name, self.first()[0]): as_array(value) for name, value in self.get_params().items()
+        }
 
-    def _ready(self) -> _Process:
-        if self._process is None or self._first is None or self._process.ended:
-            self.close()
-            self._process = _Process(self._command, *self._client, self._seed)
-            self._first = self._process.ask(self._data)
+    def _ready(self) -> RunningScript:
+        """Return the running script, after starting it if necessary. Raises RuntimeError after `close`."""
+        if self._process is not None:
+            if self._first is not None and not self._process.ended:
+                return self._process
+            self._process.close()
+        with self._starting:
+            if self._is_closed:
+                raise RuntimeError(f"{Path(self._command[0]).name} was stopped, and does not start again")
+            self._process = RunningScript(self._command, *self._client, self._seed, self._launcher)
+        (self._first,) = filter(None, self._process.ask(self._data))  # only the first rank sends weights
         return self._process
 
 
-class _Process:
-    """The process of a script. Its output goes to the log."""
+def _own_name(name: str, own: Mapping[str, Any]) -> str:
+    """Return the script's name for a weight. A run that an earlier version began may have DDP's prefix."""
+    if name not in own and name.removeprefix("module.") in own:
+        return name.removeprefix("module.")
+    return name
 
-    def __init__(self, command: Sequence[str], client: int, clients: int, seed: int = 0) -> None:
-        self._name = Path(command[0]).name + (f" (client {client})" if clients > 1 else "")
-        self._errors: deque[bytes] = deque(maxlen=200)
-        self._children = Children()
-        self._pending = False
-        self._pipe, theirs = Pipe()
-        threads = {"OMP_NUM_THREADS": "1"} if clients > 1 else {}  # the clients share the processors
-        variables = {CLIENT: json.dumps([client, clients]), SOCKET: str(theirs.fileno()), SEED: str(seed)}
-        with theirs:
-            self._child = self._children.run(
-                self._name,
-                [sys.executable, "-u", *command],
-                output=(self._log, self._log_error),
-                environment={**threads, **os.environ, **variables},
-                pass_fds=[theirs.fileno()],
-            )
 
-    @property
-    def ended(self) -> bool:
-        return self._child.exit_code is not None
-
-    def ask(self, message: Any) -> Any:
-        self._send(message)
-        self._pending = True
-        return self._receive()
-
-    def finish(self, message: Any) -> None:
-        self._send(message)
-        self._wait()
-
-    def close(self) -> None:
-        self._children.stop(STOP_S)
-        self._pipe.close()
-
-    def _send(self, message: Any) -> None:
-        if self._pending:  # the reply to a round that was cancelled
-            self._receive()
-        with contextlib.suppress(OSError):  # the script has ended, and its output says why
-            self._pipe.send(message)
-
-    def _receive(self) -> Any:
-        with contextlib.suppress(EOFError, OSError):
-            while not self._pipe.poll(POLL_S) and not self.ended:
-                check_cancelled()
-            if self._pipe.poll():
-                self._pending = False
-                return self._pipe.recv()
-        self._wait()
-        raise RuntimeError(
-            f"{self._name} has ended before the run; it needs a loop 'for round in federated.rounds(model)', "
-            "without 'break'"
-        )
-
-    def _wait(self) -> None:
-        """Wait for the end of the process. Raises RuntimeError if it has failed."""
-        while not self._children.wait_for(lambda: self.ended, POLL_S):
-            check_cancelled()
-        if code := self._child.exit_code:
-            lines = b"".join(self._errors).decode(errors="replace").splitlines()
-            how = signal_name(code) if code < 0 else f"exit code {code}"
-            error = RuntimeError("\n".join([f"{self._name} has failed with {how}", *lines[-LAST_LINES:]]))
-            if len(lines) <= LAST_LINES:
-                raise error
-            # only tracebacks show the cause, such as those in a site's log of errors
-            raise error from ChildProcessError("\n".join(["the script's error output:", *lines]))
-
-    def _log(self, output: bytes) -> None:
-        if text := output.decode(errors="replace").strip():
-            logger.info("%s: %s", self._name, text)
-
-    def _log_error(self, output: bytes) -> None:
-        self._errors.append(output)
-        self._log(output)
+def _choose_launcher(of_run: str | None) -> list[str]:
+    """Return the command of the site's launcher, or elsewhere that of the run. It is empty without one."""
+    if of_run is not None and SITE_LAUNCHER in os.environ:
+        raise option_error("launcher", "is chosen by each site in its own file; remove it from the run")
+    launcher = os.environ.get(SITE_LAUNCHER, of_run)
+    return launcher_command(launcher) if launcher else []

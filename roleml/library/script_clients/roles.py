@@ -88,6 +88,8 @@ class ScriptCoordinator(FLCoordinator):
     The metrics of the scripts' answers are logged as `clients.loss` and so on.
     """
 
+    reads_round = True
+
     model: Element[Any] = Element(object, default_constructor=Weights)
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:

@@ -54,7 +54,7 @@ class _ModuleWeights(ArrayWeights):
         from roleml.library.models.torch.entry_kinds import module_kinds
 
         kinds = module_kinds(self.model)
-        return {name: kinds[name] for name in self._tensors()}
+        return {sent: kinds[own] for sent, own in self._own_names().items()}
 
     def batches(self, batches: Any) -> Any:
         from roleml.library.models.torch.wrapped import TensorBatches
@@ -62,12 +62,33 @@ class _ModuleWeights(ArrayWeights):
         return TensorBatches(batches)
 
     def read(self) -> dict[str, Any]:
-        return {name: as_array(value) for name, value in self._tensors().items()}
+        tensors = self._tensors()
+        return {sent: as_array(tensors[own]) for sent, own in self._own_names().items()}
 
     def load(self, arrays: Mapping[str, Any]) -> None:
         import torch
 
-        self.model.load_state_dict({name: torch.tensor(each) for name, each in arrays.items()}, strict=False)
+        own_names = self._own_names()
+        state = {own_names.get(name, name): torch.tensor(each) for name, each in arrays.items()}
+        self.model.load_state_dict(state, strict=False)
+
+    def _own_names(self) -> dict[str, str]:
+        """Map the names that travel to those in the state dict, where a DDP wrapper adds `module.`."""
+        from torch.nn.parallel import DistributedDataParallel
+
+        prefixes = [
+            f"{path}.".lstrip(".")
+            for path, module in self.model.named_modules()
+            if isinstance(module, DistributedDataParallel)
+        ]
+        names = {}
+        for own in self._tensors():
+            sent = own
+            for prefix in prefixes:
+                if own.startswith(f"{prefix}module."):
+                    sent = prefix + own.removeprefix(f"{prefix}module.")
+            names[sent] = own
+        return names
 
     def _tensors(self) -> dict[str, Any]:
         """Return the entries that travel. The frozen weights below adapters are the same everywhere."""

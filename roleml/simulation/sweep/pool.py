@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
 from collections.abc import Generator, Sequence
 from pathlib import Path
 
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.launchers import descendants, end_processes
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd
 from roleml.simulation.task_limit import cores
@@ -23,6 +25,14 @@ STOP_TIMEOUT_S = 10.0
 LAST_LINES = 3
 #: The interval at which runs are judged for an early end.
 JUDGE_S = 0.25
+#: The default number of runs that a launcher gets at a time. Each takes a process here while it is queued.
+LAUNCHED_JOBS = 32
+#: The time in which the result of a launched run must appear in a shared folder.
+RESULT_DELAY_S = 10.0
+_NO_RESULT = (
+    "the launcher has ended, but the run is not complete; use a launcher that waits for its command, such as "
+    "srun, and a folder that all machines share"
+)
 
 
 def jobs_for(runs: Sequence[PlannedRun], jobs: int | None) -> int:
@@ -32,15 +42,22 @@ def jobs_for(runs: Sequence[PlannedRun], jobs: int | None) -> int:
 
 
 def carried_out(
-    runs: Sequence[PlannedRun], jobs: int, signals: StopSignals, early: EarlyEnd | None = None
+    runs: Sequence[PlannedRun],
+    jobs: int,
+    signals: StopSignals,
+    early: EarlyEnd | None = None,
+    launcher: Sequence[str] = (),
 ) -> Generator[tuple[PlannedRun, int]]:
     """Carry out runs, `jobs` at a time, and yield each one when it has ended, with its exit code.
 
     When the iterator is closed, the other runs are stopped. Runs that `early` ends or skips have the code 0.
+    `launcher` is put before the command of each run. It must wait for the run, and cancel it on SIGTERM.
     """
     waiting, children = list(runs), Children()
     running: dict[Child, PlannedRun] = {}
     verdicts: dict[Child, str] = {}
+    #: the processes below each launcher that was told to stop; a shell script would leave them running
+    launched: dict[Child, set[int]] = {}
     try:
         while waiting or running:
             ready = (each for each in waiting if not (early and early.waits(each, [*running.values()])))
@@ -50,24 +67,34 @@ def carried_out(
                     yield run, 0
                 else:
                     with signals.postponed():
-                        running[_start(children, run)] = run
+                        running[_start(children, run, launcher)] = run
                 continue
             children.wait_for(lambda: any(each.exit_code is not None for each in running), JUDGE_S)
             for child, run in list(running.items()):
                 if child.exit_code is not None:
                     del running[child]
+                    end_processes(launched.pop(child, ()), STOP_TIMEOUT_S)
+                    code = 0 if child in verdicts else child.exit_code
+                    if launcher and not code and child not in verdicts and not _wait_for_result(run):
+                        code = 1
                     if run.done:
                         run.save_options()
                     if early and run.done:
                         early.add_complete(run)
                     elif child in verdicts:
                         run.mark_ended_early(verdicts[child])
-                    yield run, 0 if child in verdicts else child.exit_code
+                    yield run, code
                 elif early and child not in verdicts and (verdict := early.verdict(run)):
                     verdicts[child] = verdict
+                    if launcher:
+                        launched[child] = descendants([child.pid])
                     child.send_signal(signal.SIGTERM)
     finally:
-        children.stop(STOP_TIMEOUT_S)
+        remaining = descendants([child.pid for child in children.running if launcher])
+        try:
+            children.stop(STOP_TIMEOUT_S)
+        finally:
+            end_processes(remaining.union(*launched.values()), STOP_TIMEOUT_S)
 
 
 def reason(log: Path) -> list[str]:
@@ -79,11 +106,25 @@ def reason(log: Path) -> list[str]:
     return lines[begin:][:LAST_LINES]
 
 
-def _start(children: Children, run: PlannedRun) -> Child:
+def _wait_for_result(run: PlannedRun) -> bool:
+    """Wait for the result of a run whose launcher has succeeded. If none appears, log it and return False."""
+    end_s = time.monotonic() + RESULT_DELAY_S
+    while not run.done:
+        if time.monotonic() >= end_s:
+            with (run.folder / LOG).open("a", encoding="utf-8") as log:
+                log.write(f"{_NO_RESULT}\n")
+            return False
+        time.sleep(JUDGE_S)
+        os.listdir(run.folder)  # NFS then forgets that a file was missing
+    return True
+
+
+def _start(children: Children, run: PlannedRun, launcher: Sequence[str]) -> Child:
     run.prepare()
+    folder = run.folder.absolute() if launcher else run.folder  # a job may start in another folder
     return children.run(
         run.folder.name,
-        [sys.executable, "-m", "roleml", "simulate", str(run.folder / CONFIG), "-o", str(run.folder)],
+        [*launcher, sys.executable, "-m", "roleml", "simulate", str(folder / CONFIG), "-o", str(folder)],
         output=run.folder / LOG,
         # as in any simulation; and otherwise, the runs would slow each other down
         environment={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", **os.environ},

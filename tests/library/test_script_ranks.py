@@ -1,0 +1,146 @@
+"""The ranks of a script, without torch: their batches, their answers, and their end."""
+
+from __future__ import annotations
+
+import shlex
+import stat
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from roleml.library.script_clients import supervision
+from roleml.library.script_clients.process import Script
+from roleml.library.script_clients.ranks import BatchDivider, RankAnswer, merge_answers
+from roleml.library.script_clients.rendezvous import Place, Rendezvous
+from roleml.shared.children import is_running
+from roleml.shared.launchers import SITE_LAUNCHER
+
+#: Like torchrun, it gives each rank its own session. Unlike torchrun, it never ends one.
+LAUNCHER = """
+import os, subprocess, sys
+environments = [{**os.environ, "RANK": rank, "WORLD_SIZE": "2"} for rank in "01"]
+command = [sys.executable, *sys.argv[1:]]
+ranks = [subprocess.Popen(command, env=each, start_new_session=True) for each in environments]
+sys.exit(max(rank.wait() for rank in ranks))
+"""
+SCRIPT = """
+import os, pathlib, signal, sys, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+def hang():
+    pathlib.Path(f"hangs-{os.getpid()}").touch()
+    time.sleep(300)
+
+if sys.argv[1] == "start":
+    hang()
+from roleml import federated
+for round in federated.rounds({"w": 0.0}):
+    if sys.argv[1] == "crash" and os.environ["RANK"] == "1":
+        raise KeyError("broken")
+    hang()
+"""
+
+
+@pytest.fixture
+def launcher(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(supervision, "STOP_S", 0.5)
+    monkeypatch.setattr(supervision, "LINGER_S", 2)
+    Path("ranks.py").write_text(SCRIPT)
+    return shlex.join([sys.executable, "-c", LAUNCHER])
+
+
+def hanging() -> int:
+    return sum(
+        is_running(int(file.name.removeprefix("hangs-")), "ranks.py") for file in Path().glob("hangs-*")
+    )
+
+
+def wait_for_hanging(count: int) -> None:
+    end_s = time.monotonic() + 60
+    while hanging() != count:
+        assert time.monotonic() < end_s
+        time.sleep(0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("moment", ["start", "round"])
+def test_a_stop_ends_all_ranks_and_the_script_does_not_start_again(launcher: str, moment: str) -> None:
+    with ThreadPoolExecutor() as pool, closing(Script("ranks.py", [moment], launcher=launcher)) as script:
+        training = pool.submit(script.train, None)
+        wait_for_hanging(2)
+    assert isinstance(training.exception(), RuntimeError)
+    with pytest.raises(RuntimeError, match="does not start again"):
+        script.train(None)
+    assert not hanging()
+
+
+@pytest.mark.slow
+def test_the_crash_of_one_rank_ends_the_other_and_is_explained(launcher: str) -> None:
+    with closing(Script("ranks.py", ["crash"], launcher=launcher)) as script:
+        with pytest.raises(RuntimeError, match="KeyError: 'broken'"):
+            script.train(None)
+        assert not hanging()
+
+
+@pytest.mark.slow
+def test_a_cancelled_round_ends_all_ranks(launcher: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def cancel_when_both_hang() -> None:
+        if hanging() == 2:
+            raise TimeoutError
+
+    monkeypatch.setattr(supervision, "check_cancelled", cancel_when_both_hang)
+    with closing(Script("ranks.py", ["round"], launcher=launcher)) as script:
+        with pytest.raises(TimeoutError):
+            script.train(None)
+        assert not hanging()
+
+
+@pytest.mark.slow
+def test_the_ranks_end_when_their_actor_is_killed(launcher: str) -> None:
+    code = f"from {Script.__module__} import Script; Script('ranks.py', [1], launcher={launcher!r}).train(0)"
+    with subprocess.Popen([sys.executable, "-c", code]) as actor:
+        try:
+            wait_for_hanging(2)
+        finally:
+            actor.kill()
+    wait_for_hanging(0)
+
+
+def test_only_the_user_can_reach_the_socket() -> None:
+    with Rendezvous.hosted() as (rendezvous, listener, _):
+        assert Path(listener.getsockname()).parent == rendezvous.folder
+        assert stat.S_IMODE(rendezvous.folder.stat().st_mode) == 0o700
+    assert not rendezvous.folder.exists()
+
+
+def test_a_site_refuses_the_launcher_of_a_handwritten_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(SITE_LAUNCHER, "")
+    with pytest.raises(ValueError, match="chosen by each site"):
+        Script("a.py", launcher="env")
+
+
+@pytest.mark.parametrize("samples", [1, 6, 13, 15, 16, 18])
+@pytest.mark.parametrize("size", [2, 3])
+def test_the_mean_over_the_ranks_is_that_of_each_whole_batch(samples: int, size: int) -> None:
+    batches = [list(range(samples))[start : start + 6] for start in range(0, samples, 6)]
+    dividers = [BatchDivider(partial(Place, rank, size), 6, samples) for rank in range(size)]
+    passes = [list(divider(lambda: iter(batches))) for divider in dividers]
+    for whole, *parts in zip(batches, *passes, strict=True):
+        assert len(set(map(len, parts))) == 1
+        is_divided = sorted(sample for part in parts for sample in part) == whole
+        assert is_divided or (len(whole) < 6 and parts == [whole] * size)
+    for divider, own in zip(dividers, passes, strict=True):
+        assert divider.count_for_client(sum(map(len, own))) == divider.count_for_client(samples) == samples
+
+
+@pytest.mark.parametrize(("second", "samples"), [(10, 10), (None, 10), (9, 19)])
+def test_the_ranks_give_one_answer(second: int | None, samples: int) -> None:
+    answers = [RankAnswer(None, second, {"loss": 3}), RankAnswer({"w": 1}, 10, {"loss": 1, "f1": 0.5})]
+    assert merge_answers(answers) == ({"w": 1}, samples, {"loss": 2, "f1": 0.5})
