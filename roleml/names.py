@@ -65,6 +65,8 @@ STORED_PATHS: dict[str, str] = {
     "roleml.library.analytics": "roleml.library.tables",
     "roleml.library.peers.meeting.Arrival": "roleml.library.roles.peers.meeting.Arrival",
     "roleml.library.peers.meeting.Outcome": "roleml.library.roles.peers.meeting.Outcome",
+    "roleml.library.rounds.current_client.Client": "roleml.library.scripts.loop.Client",
+    "roleml.library.rounds.schedules": "roleml.library.federated.schedules",
     "roleml.library.script_clients": "roleml.library.scripts",
 }
 

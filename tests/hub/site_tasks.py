@@ -8,6 +8,8 @@ from typing import Any
 import torch
 from tutorial_tasks import TASKS
 
+from roleml import federated
+
 
 def read(path: str) -> Any:
     name, seed = Path(path).read_text().split()
@@ -27,6 +29,11 @@ def fit(model: Any, batches: Any, optimizer: Any) -> None:
         optimizer.zero_grad()
         (model(x) - y).abs().mean().backward()
         optimizer.step()
+
+
+def fit_more_each_round(model: Any, batches: Any, optimizer: Any) -> None:
+    for _ in range(1 + federated.client().round):
+        fit(model, batches, optimizer)
 
 
 def evaluate(model: Any, batches: Any) -> dict[str, float]:

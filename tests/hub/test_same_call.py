@@ -199,3 +199,16 @@ def test_statistics_come_from_the_sites(world: World, mine: Any, capsys: pytest.
     statistics = federated.statistics("patients", hub=world.urls["alice"], fleet={"at_least": 3})
     assert statistics.study["columns"]["age"]["all"]["count"] == 60
     assert "north used its default data set as 'patients'" in capsys.readouterr().out
+
+
+def test_schedules_and_the_round_reach_the_sites(world: World, mine: Any) -> None:
+    paths = give_task(world, "autoencoder")
+    options = {
+        **OPTIONS,
+        "model": mine.autoencoder__model,
+        "reader": mine.read,
+        "fit": mine.fit_more_each_round,
+    }
+    options |= {"lr": lambda number: 0.1 / (1 + number), "epochs": {0: 2, 1: 1}}
+    simulated = federated.train(data=paths, **options)
+    assert_same_weights(simulated, federated.train(data="scans", **options, **at_hub(world)))

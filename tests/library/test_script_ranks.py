@@ -6,20 +6,25 @@ import shlex
 import stat
 import subprocess
 import sys
+import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+import roleml.essentials as rml
+from roleml.core.role.elements import ElementImplementation
 from roleml.library.script_clients import supervision
 from roleml.library.script_clients.process import Script
 from roleml.library.script_clients.ranks import BatchDivider, RankAnswer, merge_answers
 from roleml.library.script_clients.rendezvous import Place, Rendezvous
+from roleml.library.script_clients.roles import ScriptTrainer
 from roleml.shared.children import is_running
 from roleml.shared.launchers import SITE_LAUNCHER
+from tests.actors import Actors
 
 #: Like torchrun, it gives each rank its own session. Unlike torchrun, it never ends one.
 LAUNCHER = """
@@ -111,6 +116,37 @@ def test_the_ranks_end_when_their_actor_is_killed(launcher: str) -> None:
         finally:
             actor.kill()
     wait_for_hanging(0)
+
+
+def test_a_task_that_outlasts_its_trainer_gets_no_new_script() -> None:
+    began, stopped = threading.Event(), threading.Event()
+    outcome: Future[object] = Future()
+
+    class Late(ScriptTrainer):
+        @rml.Task(expand=True)
+        def late(self, _: Any) -> None:
+            self.model()
+            began.set()
+            stopped.wait(60)
+            try:
+                outcome.set_result(self.model())
+            except RuntimeError as error:
+                outcome.set_result(error)
+
+    actors, trainer = Actors(), Late()
+    try:
+        actor = actors.make("site", {"trainer": trainer})
+        actor.implement_element(
+            "trainer", "model", ElementImplementation(constructor_args={"script": "a.py"})
+        )
+        actor.start()
+        trainer.call_task(trainer.id, "late")
+        assert began.wait(60)
+        actor.stop(1)
+    finally:
+        stopped.set()
+        actors.stop()
+    assert "its role has ended" in str(outcome.result(60))
 
 
 def test_only_the_user_can_reach_the_socket() -> None:

@@ -22,6 +22,7 @@ from roleml.core.role.elements import (
 )
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Stateful
+from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.exclusive import Turns
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.system_errors import explain, is_disk_full
@@ -69,6 +70,7 @@ class ElementInstance(Generic[T]):
         self._options = options = impl.with_defaults(element)
         self._recipe = Recipe(self.name, element, options, workdir, seed, seeded_like)
         self._holder = Holder()
+        self._is_retired = False
         self._turns = Turns(f"constructing element {self.name}")
         #: the number of objects that were constructed; each has its own random numbers
         self._made, self._counting = 0, threading.Lock()
@@ -127,6 +129,14 @@ class ElementInstance(Generic[T]):
         """Destruct the object, if there is one, and forget it."""
         with self._turns.take():
             self._destruct(self._holder.replace(None))
+
+    def retire(self) -> None:
+        """Destruct the object at the end of its role.
+
+        A task that outlasts the role cannot construct another object, if that would need the destructor too.
+        """
+        self._is_retired = self._options.destructor is not None
+        self.reset()
 
     def release(self) -> None:
         """Forget the last object of a factory, unless a destructor or a serializer still needs it."""
@@ -269,6 +279,8 @@ class ElementInstance(Generic[T]):
         return made
 
     def _construct(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Held:
+        if self._is_retired and current_cancellation.get() is not None:
+            raise RuntimeError(f"element {self.name} cannot be constructed again, since its role has ended")
         number, replaceable = self._take_number(), self._options.destructor is None
         again = partial(self._recipe.construct_again, args, kwargs, number) if replaceable else None
         return self._hold(Held(self._recipe.construct(args, kwargs, number), again=again))
@@ -420,7 +432,7 @@ class Elements:
                 with self._lock:
                     self._unwritten.pop(instance.name, None)
                     self._unwritten |= {instance.name: failure} if failure else {}
-            self._attempt("destructed", instance, instance.reset)
+            self._attempt("destructed", instance, instance.retire)
 
     def unwritten(self) -> dict[str, str]:
         """Return the elements that have a destination and are not written to it, each with the reason."""

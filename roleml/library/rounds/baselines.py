@@ -65,7 +65,7 @@ class Baselines:
         alone = [RoleInstanceID(each.actor_name, ALONE) for each in clients]
         metric = goal.metric and plain_name(goal.metric)
         test = {"part": "test", "scores": self._scores}
-        training = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
+        training: dict[str, Any] = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
         training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
         if self._schedules:
             training["schedules"] = self._schedules
