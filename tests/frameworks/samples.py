@@ -25,15 +25,13 @@ CLIENTS = [points(32, 1), points(48, 2)]
 SHARES = [0.4, 0.6]
 
 #: options that must not change the weights of two clients with equally many samples, and the tolerance
-EQUIVALENT: list[tuple[dict[str, Any], float]] = [
-    ({"architecture": {"type": "gossip", "options": {"graph": "complete"}}}, 1e-4),
-    ({"updates": "secure-sum"}, 1e-2),
-]
+EQUIVALENT: list[tuple[dict[str, Any], float]] = [({"updates": "secure-sum"}, 1e-2)]
 #: options with which a model must learn
 LEARNING: list[dict[str, Any]] = [{"architecture": "async"}]
 if os.environ.get("ROLEML_ALL_TASKS"):
     EQUIVALENT += [({"updates": "int8"}, 5e-2), ({"workers": 2}, 0), ({"separate_actors": True}, 0)]
     EQUIVALENT += [({"clock": "virtual"}, 0)]
+    EQUIVALENT += [({"architecture": {"type": "gossip", "options": {"graph": "complete"}}}, 1e-4)]
     LEARNING += [{"architecture": name} for name in ("hierarchy", "local", "pooled")]
     LEARNING += [{"algorithm": "fedbn"}, {"merger": "median"}, {"updates": "small"}, {"baselines": True}]
 
