@@ -33,7 +33,7 @@ def fit(model: Any, batches: Any, optimizer: Any) -> None:
 
 def fit_more_each_round(model: Any, batches: Any, optimizer: Any) -> None:
     for _ in range(1 + federated.client().round):
-        fit(model, batches, optimizer)
+        fit(model, [(x, x) for (x,) in batches], optimizer)
 
 
 def evaluate(model: Any, batches: Any) -> dict[str, float]:

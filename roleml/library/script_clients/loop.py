@@ -11,7 +11,7 @@ import itertools
 import json
 import os
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -43,7 +43,11 @@ class _Share:
         weights: ArrayWeights,
         place: Callable[[], Place],
     ) -> None:
-        unused = DIVISION[1:] if client().total == 1 else DIVISION if "source" in of_run else ()
+        unused: Sequence[str] = ()
+        if client().total == 1:
+            unused = DIVISION[1:]
+        elif "source" in of_run:
+            unused = DIVISION
         self._options = {**{name: each for name, each in own.items() if name not in unused}, **of_run}
         self._weights = weights
         self._batches: dict[str, Any] = {}
@@ -131,10 +135,12 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
         data: the source of `Round.batches` and `Round.arrays`, with `options` such as `target`. The data of
             the run or of the device replace it.
     """
-    weights, own = weights_in(model), {"source": data, **options}
+    weights = weights_in(model)
+    own = {"source": data, **options}
     if CLIENT not in os.environ:
+        this = Round(1, _Share(own, {}, weights, place_without_actor))
         with weights.training():
-            yield (this := Round(1, _Share(own, {}, weights, place_without_actor)))
+            yield this
         this._result(place_without_actor().rank)
         return
     rendezvous = Rendezvous(os.environ[FOLDER])

@@ -46,7 +46,10 @@ class Script:
         launcher: str | None = None,
     ) -> None:
         self._command = [os.path.abspath(script), *map(str, arguments)]
-        self._client, self._data = (client, clients), {**({"seed": seed} if seed else {}), **(data or {})}
+        self._client = (client, clients)
+        self._data = dict(data or {})
+        if seed:
+            self._data.setdefault("seed", seed)
         self._seed = seed
         self._process: RunningScript | None = None
         self._launcher = _choose_launcher(launcher)
@@ -90,7 +93,8 @@ class Script:
 
     def train(self, data: Any, **_: Any) -> dict[str, float]:
         """Let the script run one pass of its loop. Raises RuntimeError if it ends instead."""
-        sent, given = self._arrays(), self.get_params()
+        sent = self._arrays()
+        given = self.get_params()
         answers = self._ready().ask((sent, False, current_round()))
         arrays, self.samples, metrics = merge_answers(answers)
         if self.samples and all(np.array_equal(each, arrays[name]) for name, each in sent.items()):

@@ -75,7 +75,8 @@ class Weights:
         return {"params": self.params, "kinds": self.kinds}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        self.params, self.kinds = state_dict["params"], state_dict["kinds"]
+        self.params = state_dict["params"]
+        self.kinds = state_dict["kinds"]
 
     def unwrapped(self) -> Mapping[str, Any]:
         """Return the arrays."""
@@ -98,7 +99,8 @@ class ScriptCoordinator(FLCoordinator):
             self._clients.wait_for(1, self.logger)
             first = self._fetch_first_weights()
             if first is not None:
-                model.params, model.kinds = model.params or first["params"], first["kinds"]
+                model.params = model.params or first["params"]
+                model.kinds = first["kinds"]
         result = super()._run(rounds, clients)
         message = Message({}, {"update": self._merging.sent(model.get_params())})
         with self._clients.pinging():  # no deadline, since the rest of a script may take any time

@@ -114,7 +114,8 @@ class _EstimatorWeights(ArrayWeights):
         return any_classes(self.model)
 
     def forget(self) -> None:
-        draw, arrays = np.random.default_rng(0), self.read()
+        draw = np.random.default_rng(0)
+        arrays = self.read()
         for name in sorted(arrays.keys() - {CLASSES}):
             shape = arrays[name].shape
             limit = np.sqrt(6 / sum(shape)) if name.startswith("coefs_") else 0.0  # as in scikit-learn
