@@ -78,6 +78,7 @@ HEAVY = {
 # files that need the time of day, for records, for signatures, or for numbers that grow across restarts;
 # timeouts use the monotonic clock
 TIME_OF_DAY = {
+    "roleml/shared/accounting/call_log.py",
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
     "roleml/hub/execution/process.py",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,12 +14,13 @@ from typing import Any
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
 from roleml.federated.loading import description_in, load
-from roleml.federated.overview import Line, as_table
+from roleml.federated.overview import as_table
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.site_summary import data_set_lines, summarise_site_run
 from roleml.hub.at_user.client import HubClient, connect
 from roleml.hub.at_user.downloads import fetch, stored_outcome
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import RunView
@@ -30,6 +31,7 @@ from roleml.library.prediction.saved import needs_model
 from roleml.library.script_clients.roles import Weights
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import PAGE, PREDICTOR
+from roleml.runs.notes import Line
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.statistics.result import Statistics
@@ -66,7 +68,8 @@ class HubCall:
             experiment.path, experiment.short, key_file=key_file, purpose=purpose or "", from_python=True
         )
         draft = draft.with_fleet(as_plain(fleet or {}))
-        preparation = Preparation(draft, self._say)
+        notes = ShownNotes(self._say)
+        preparation = Preparation(draft, notes.say)
         preparation.check()
         with connect(self.hub) as client:
             client.overview()  # raises if the hub is offline, so that no run waits there without a number
@@ -81,7 +84,8 @@ class HubCall:
                     "the hub has gone offline, and the broker stores the run; when the hub is back, "
                     "'roleml runs --broker' shows its number for federated.attach"
                 )
-            run = self._watch_and_fetch(client, number, draft.options)
+            notes.send_to_hub(client, number)
+            run = self._watch_and_fetch(client, number, draft.options, notes.lines)
         return self._result_of(run, draft.options)
 
     def attach(self, number: int, options: Mapping[str, Any]) -> Result:
@@ -92,7 +96,9 @@ class HubCall:
             run = self._watch_and_fetch(client, number, options)
         return self._result_of(run, options)
 
-    def _watch_and_fetch(self, client: HubClient, number: int, options: Mapping[str, Any]) -> Run:
+    def _watch_and_fetch(
+        self, client: HubClient, number: int, options: Mapping[str, Any], notes: Sequence[Line] = ()
+    ) -> Run:
         """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
         try:
             self._say(f"run {number} is at the hub; Ctrl-C ends only the watching")
@@ -101,7 +107,7 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    run = Run.read(fetch(client, number, self.output)[1].absolute())
+                    run = Run.read(fetch(client, number, self.output, notes)[1].absolute())
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue

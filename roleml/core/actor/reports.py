@@ -73,6 +73,7 @@ class Reports:
             "pid": os.getpid(),
             "up_s": now - self.since_s,
             "log_remote": self.log_remote,
+            "has_account": True,
             "roles": {name: told for name in list(self.roles) if (told := self._role(name))},
             "running": {name: self.stats.running(name) for name in list(self.roles)},
             "relationships": {
@@ -259,6 +260,7 @@ _FIELDS = {
 #: The fields that actors of earlier versions do not send.
 _OPTIONAL = {
     "build": _text,
+    "has_account": _number,
     "time": _number,
     "clock_ahead_s": _number,
     "certificate_ends_at": _or_none(_number),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.builders.errors import ConfigError, Problem, Problems
 from roleml.experiments.device_profiles import DEVICE, DEVICES, PROFILES, absolute_traces, check_devices
 from roleml.library.conductor.clients import ClientNames
+from roleml.library.conductor.helpers import match_actors
 from roleml.shared.usage import CommandError, reading
 
 if TYPE_CHECKING:
@@ -70,6 +72,55 @@ def devices_section(value: Any, folder: Path, path: KeyPath) -> dict[str, Any]:
         raise ConfigError(Problem(path, str(error), ConfigError, None, error)) from error
     check_devices(devices or {}, marks)
     return dict(absolute_traces(devices or {}, file.parent, marks))
+
+
+def with_clients_as_actors(config: dict[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
+    """Replace the user's names of clients in a configuration's `devices` by the names of their actors.
+
+    `names` has the name of each client by its actor, such as `{"client1": "north"}`.
+    """
+    devices = config["experiment"].get("devices")
+    if not names or not devices:
+        return config
+    actors = ["conductor"]
+    for profile in config["profiles"]:
+        numbered = [f"{profile['name']}{index + 1}" for index in range(profile.get("count") or 0)]
+        actors += numbered or [profile["name"]]
+    actor_by_name = {name: actor for actor, name in names.items()}
+    written = {part for pattern in devices for part in _alternatives_in(pattern, actor_by_name)}
+    if written.isdisjoint(actor_by_name.keys() - actors):
+        # With the folders client0 and client1, "client1" alone has always meant the first actor.
+        literal_names = {}
+    else:
+        literal_names = actor_by_name
+    resolved: dict[str, Any] = {}
+    for pattern, device in devices.items():
+        parts = [
+            literal_names.get(part) or _pattern_of_actors(part, actors, actor_by_name)
+            for part in _alternatives_in(pattern, actor_by_name)
+        ]
+        resolved.setdefault("|".join(parts), device)  # an actor gets the first entry that matches
+    return {**config, "experiment": {**config["experiment"], "devices": resolved}}
+
+
+def _alternatives_in(pattern: str, names: Container[str]) -> list[str]:
+    """Split "north|clinic-.*" at its bars, unless it is one of the `names`, or a bar is within brackets."""
+    parts = pattern.split("|")
+    if pattern in names or not all(parts):
+        return [pattern]
+    try:
+        for part in parts:
+            re.compile(part)
+    except re.error:
+        return [pattern]
+    return parts
+
+
+def _pattern_of_actors(pattern: str, actors: list[str], actor_by_name: Mapping[str, str]) -> str:
+    """Convert "clinic-.*" to "client1|client2". A pattern that matches an actor, or nothing, stays."""
+    if match_actors(actors, pattern):
+        return pattern
+    return "|".join(actor_by_name[name] for name in match_actors(actor_by_name, pattern)) or pattern
 
 
 def _is_yaml_path(value: Any) -> bool:

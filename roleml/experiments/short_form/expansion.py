@@ -55,6 +55,7 @@ from roleml.library.models.files import model_file
 from roleml.library.rounds.stopping import Goal
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
+from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
@@ -127,7 +128,15 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
         metric = description.method.metric
         if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
             Goal(metric if isinstance(metric, str) else None)  # raises unless it knows if higher is better
-        return Compiled(result, replace(description, assumed=plan.assumed))
+        return Compiled(result, replace(description, assumed=plan.assumed, notes=_client_names_in(plan)))
+
+
+def _client_names_in(plan: Plan) -> RunNotes:
+    """Return the notes of a run with the names that its data give the clients, if they have any."""
+    if plan.data is None or not plan.data.parts.has_names:
+        return RunNotes()
+    actors = clients_of(plan).actors or ()  # standing devices have none yet
+    return RunNotes(clients=dict(zip(actors, plan.data.clients, strict=False)))
 
 
 def _escape_placeholders(roles: Config) -> Config:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -17,8 +17,9 @@ from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import OUTCOME, RUN, RUNS
+from roleml.runs.notes import Line, RunNotes, add_notes
+from roleml.runs.pages.charts import number as shown
 from roleml.runs.place import FAILED_SITES
-from roleml.runs.report.charts import number as shown
 from roleml.runs.report.curves import is_detail
 from roleml.runs.report.data import Reader
 from roleml.runs.report.page import write
@@ -70,6 +71,8 @@ class RunCopy:
             run = Run.read(self.folder)
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
+        if RUN in self._copied and (view.notes or view.warnings):
+            add_notes(self.folder, _notes_in(view))
         return RUN in files
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
@@ -88,6 +91,15 @@ class RunCopy:
         if chunk is None:
             file.unlink()
         return chunk is not None
+
+
+def _notes_in(view: RunView) -> list[Line]:
+    """Return the submitter's notes and the hub's warnings, which are in the queue and not in the folder."""
+    lines = [("warning", text) for text in view.warnings]
+    for note in view.notes:
+        label, _, text = note.partition(": ")
+        lines.append((label, text))
+    return lines
 
 
 def _describe_failures(view: RunView) -> dict[str, str]:
@@ -132,8 +144,12 @@ def _format_warning(line: LogLine) -> str:
     return f"warning of {line.actor}: {first}"
 
 
-def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[RunView, Path]:
+def fetch(
+    client: HubClient, number: int, folder: Path | None = None, notes: Iterable[Line] = ()
+) -> tuple[RunView, Path]:
     """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
+
+    `notes` are the submitter's, which a hub of an earlier release does not keep.
 
     Raises:
         CommandError: the run has no files, or the folder has something else.
@@ -152,7 +168,9 @@ def fetch(client: HubClient, number: int, folder: Path | None = None) -> tuple[R
     is_same = (folder / RUN).exists() and Run.read(folder).id == run_id
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
+    earlier_notes = RunNotes.read(folder).lines
     RunCopy(client, number, folder).update(view)
+    add_notes(folder, [*earlier_notes, *notes])
     write(folder)
     return view, folder
 

@@ -45,7 +45,7 @@ class RunningScript:
         self, command: Sequence[str], client: int, clients: int, seed: int, launcher: Sequence[str]
     ) -> None:
         """Start `command`, a file and its arguments, with the `launcher` or else with this Python."""
-        self._name = Path(command[0]).name + (f" (client {client})" if clients > 1 else "")
+        self._name = Path(command[0]).name + (f" (client{client + 1})" if clients > 1 else "")
         self._has_launcher = bool(launcher)
         self._errors: deque[bytes] = deque(maxlen=1000)
         self._children = Children()

@@ -11,12 +11,16 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from roleml.core.context import RoleInstanceID
+from roleml.library.recorder.accounts import PERIODS, TOTALS
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.runs.account.stored import StoredAccount
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
-from roleml.runs.report.curves import Curve, in_order
+from roleml.runs.notes import RunNotes
+from roleml.runs.report.curves import Curve, in_order, natural
 from roleml.runs.report.digest import Digest, Digester, Share, Span
 from roleml.runs.run import Run as RunMetadata
 from roleml.runs.statistics.result import Statistics
@@ -30,7 +34,7 @@ _KEPT_LINES = 20_000
 
 
 class Link(NamedTuple):
-    """The number of bytes that one actor sent to another, without events."""
+    """The number of bytes that one actor sent to another."""
 
     source: str
     target: str
@@ -61,7 +65,7 @@ class Run:
     gaps: Sequence[str] = ()
     description: RunMetadata | None = None
     digested: Digest | None = field(default=None, repr=False)
-    #: parts of the page that only depend on `actors`; a `Reader` keeps them until those change
+    #: parts of the page that only depend on `actors` and `account`; a `Reader` caches them
     drawn: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
     #: the number of actors in the outcome of a simulation; some of them may have no report
     actor_count: int = 0
@@ -69,6 +73,8 @@ class Run:
     statistics: Statistics | None = None
     #: the real duration of a complete run with the virtual clock, or of its last continuation
     real_seconds: float | None = None
+    notes: RunNotes = field(default_factory=RunNotes)
+    account: StoredAccount = field(default_factory=StoredAccount, repr=False)
 
     @staticmethod
     def read(folder: Path) -> Run:
@@ -107,6 +113,10 @@ class Run:
         """The curves, timeline and participation counts that summarise the run's logged entries."""
         return self.digested or Digester().add(self.entries)
 
+    def name_of_role(self, role: RoleInstanceID) -> str:
+        """Label a role instance with the user's name for its client, as in "north/trainer"."""
+        return f"{self.notes.name_of(role.actor_name)}/{role.instance_name}"
+
     def curves(self) -> list[Curve]:
         """Return a curve for each role name and each metric that such a role has logged more than once."""
         return list(self.digest.curves)
@@ -119,8 +129,20 @@ class Run:
         """Return the working time and the rounds of each participating role instance, the slowest first."""
         return list(self.digest.shares)
 
+    @property
+    def has_learning_bytes(self) -> bool:
+        """True if `links` are the bytes for the learning. Otherwise, they are whole requests and replies."""
+        return bool(self.account.links or self.account.rounds)
+
     def links(self) -> list[Link]:
         """Return the bytes that each actor has sent to each other one, the largest number first."""
+        if self.has_learning_bytes:
+            pairs = sorted(
+                self.account.links.items(), key=lambda item: (-item[1], natural(" ".join(item[0])))
+            )
+            return [
+                Link(source or "others", target or "others", nbytes) for (source, target), nbytes in pairs
+            ]
         links = [
             Link(source, target, nbytes)
             for source, report in self.actors.items()
@@ -158,6 +180,7 @@ class Reader:
             if run_id != self._run_id or record_bytes < self._record.position:
                 self._reset(run_id)  # another run has the folder
             actors_file = self._read_actors()
+            notes, account, unreadable = self._read_notes_and_account()
             logged = record.exists() or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None:
@@ -181,7 +204,7 @@ class Reader:
                 list(self._lines),
                 "ended" in actors_file or not actors_file,
                 outcome.get("warnings", ()),
-                gaps_of(folder),
+                [*gaps_of(folder), *unreadable],
                 description,
                 digest,
                 self._drawn,
@@ -189,6 +212,8 @@ class Reader:
                 # run.json leaves a long result out
                 Statistics.of(outcome.get("result") or (description and description.result), folder),
                 outcome.get("real_seconds"),
+                notes,
+                account,
             )
 
     def _reset(self, run_id: object) -> None:
@@ -200,6 +225,8 @@ class Reader:
         self._lines = deque[LogLine](maxlen=_KEPT_LINES)
         self._actors_file: dict[str, Any] = {}
         self._actors_stamp: object = None
+        self._account = StoredAccount()
+        self._account_stamp: object = None
         self._drawn: dict[str, str] = {}
 
     def _read_metadata(self) -> RunMetadata | None:
@@ -217,15 +244,48 @@ class Reader:
     def _read_actors(self) -> dict[str, Any]:
         """Return the content of the file with the actors' status reports, cached until it changes."""
         file = self._folder / ACTORS
-        status = None
-        if file.exists():
-            status = file.stat()
-        stamp = status and (status.st_ino, status.st_mtime_ns, status.st_size)
+        stamp = _stamp_of(file)
         if stamp != self._actors_stamp:
             self._actors_file = json.loads(_read_if_exists(file) or "{}")
             self._actors_stamp = stamp
             self._drawn = {}
         return self._actors_file
+
+    def _read_notes_and_account(self) -> tuple[RunNotes, StoredAccount, list[str]]:
+        """Return the notes, the account, and a line for each of them that is unreadable, and so empty.
+
+        The scores are still worth a report. In the folder of an earlier release, the user may even have
+        own files with these names.
+        """
+        unreadable = []
+        try:
+            notes = RunNotes.read(self._folder)
+        except ValueError as error:
+            notes = RunNotes()
+            unreadable.append(f"the notes, and the names of classes and clients, are missing: {error}")
+        try:
+            account = self._read_account()
+        except ValueError as error:
+            account = StoredAccount()
+            unreadable.append(f"the calls of the actors are missing: {error}")
+        return notes, account, unreadable
+
+    def _read_account(self) -> StoredAccount:
+        """Return the run's account, cached until its files change."""
+        stamp = (_stamp_of(self._folder / TOTALS), _stamp_of(self._folder / PERIODS))
+        if stamp != self._account_stamp:
+            self._account = StoredAccount.read(self._folder)
+            self._account_stamp = stamp
+            self._drawn = {}
+        return self._account
+
+
+def _stamp_of(file: Path) -> object:
+    """Return a value that changes with a file, or None if it does not exist."""
+    if not file.exists():
+        return None
+    status = file.stat()
+    return status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def _read_if_exists(file: Path) -> str | None:

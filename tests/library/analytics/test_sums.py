@@ -151,13 +151,11 @@ def test_too_few_clients_end_the_work_with_the_reason(host: Any, at_least: Any) 
         total(server)
 
 
-@pytest.mark.parametrize(("at_least", "found", "nbytes"), [(1, 1, 5), (2, 11, 15)])
-def test_a_server_that_waits_accepts_a_sum_of_enough_clients(
-    host: Any, at_least: int, found: int, nbytes: int
-) -> None:
+@pytest.mark.parametrize(("at_least", "found"), [(1, 1), (2, 11)])
+def test_a_server_that_waits_accepts_a_sum_of_enough_clients(host: Any, at_least: int, found: int) -> None:
     server, _ = serving(host, 1, at_least=at_least)
     server.waits = True
     with server.running():
-        assert (total(server), server.changes, server.nbytes) == (found, 2, nbytes)
+        assert (total(server), server.changes) == (found, 2)
         with pytest.raises(CallerError, match="another run is in progress"), server.running():
             pass
