@@ -53,7 +53,13 @@ _FUNCTIONS = (
 )
 _SHORT = frozenset(map(released_name, SHORT_NAMES.values()))
 #: classes that run files, write to any folder, or download, by their released names
-_NEVER = ("roleml.library.scripts.process.*", "roleml.library.recorder.*.[A-Z]*", SHORT_NAMES["pretrained"])
+_NEVER = (
+    "roleml.library.scripts.process.*",
+    "roleml.library.scripts.rendezvous.*",
+    "roleml.library.scripts.supervision.*",
+    "roleml.library.recorder.*.[A-Z]*",
+    SHORT_NAMES["pretrained"],
+)
 _NAMING_KEYS = ("class", "type", "constructor", "initializer", "destructor", "serializer")
 _DESTINATION = "serializer_destination"
 #: options of data whose values are any words, such as the class `/m/01g3`, and are never paths or names

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import re
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from roleml.hub.site_rules.policy import refusal_reason, with_local_paths
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.shared.usage import CommandError
 from tests.hub.world import study, write
+from tests.programs import ROOT
 
 
 def with_element(**element: Any) -> Study:
@@ -74,6 +76,17 @@ def test_an_unsigned_run_may_only_use_what_the_device_allows(element: Any, reaso
     found = judged(Submission.of(with_element(**element)), allow=["json.*", "absent.*"], script="/srv/a.py")
     assert reason in found
     assert bool(found) == bool(reason)
+
+
+def test_an_unsigned_run_gets_no_class_of_a_module_that_starts_processes() -> None:
+    names = []
+    for file in [*ROOT.glob("roleml/library/**/*.py"), *ROOT.glob("roleml/kits/**/*.py")]:
+        source = file.read_text()
+        if re.search(r"(import|from) (subprocess|roleml\.shared\.(children|launchers))\b", source):
+            module = ".".join(file.relative_to(ROOT).with_suffix("").parts)
+            names += [f"{module}.{cls}" for cls in re.findall(r"^class (\w+)", source, re.MULTILINE)]
+    assert "roleml.library.script_clients.supervision.RunningScript" in names
+    assert [name for name in names if not judged(Submission.of(with_element(**{"class": name})))] == []
 
 
 def test_a_device_can_allow_a_short_name() -> None:
