@@ -6,7 +6,7 @@ import logging
 import os
 import secrets
 from collections.abc import Collection
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.decisions import DECISIONS, Decisions
-from roleml.experiments.short_form.options import form_of
+from roleml.experiments.short_form.options import FEDERATED, form_of
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
@@ -25,6 +25,8 @@ from roleml.runs.resuming import NOTE, Saved, cannot_continue, commands_of
 from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
+from roleml.shared.collections.nested import value_at
+from roleml.shared.named import with_current_name
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -105,7 +107,9 @@ class StartingPoint:
         if self.saved is not None and self.folder is not None:
             if self._decisions.has_first_guesses:
                 self.experiment_with_stored_split()  # refuses with a more exact reason than the settings can
-            self.saved.require_same(current, self.folder, derived=self._derived_settings())
+            model = value_at(self.experiment.short, FEDERATED, "model")
+            saved = Saved(**with_current_name(asdict(self.saved), model))
+            saved.require_same(current, self.folder, derived=self._derived_settings())
         return current
 
     def experiment_with_stored_split(self) -> Experiment:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import inspect
 import io
+import json
 import os
 import pickle
 import pkgutil
 import re
 import sys
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import singledispatch
 from typing import Any
 
@@ -19,6 +20,8 @@ from roleml.names import released_name
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
+#: the number in the description of a Keras model, such as `<Sequential name=sequential_2, built=True>`
+_KERAS_NUMBER = r"_\d+(?=, built=\w+>$)"
 
 
 class Named(str):
@@ -88,10 +91,26 @@ def as_named(value: Any) -> Named:
         module, name = value.__module__, value.__name__
         importable = module != "__main__" and getattr(sys.modules.get(module), name, None) is value
         return Named(released_name(f"{module}.{name}") if importable else f"{UNSAVED}{name}", value)
+    return Named(_name_with_checksum(value, _content(value)), value)
+
+
+def with_current_name(stored: Any, model: Any) -> Any:
+    """Return stored settings in which a Keras model has the name that it has as the option `model`.
+
+    In the settings of a1609ed9, its checksum covers the number in a name such as `sequential_2`.
+    """
+    if not isinstance(model, Named) or not re.search(_KERAS_NUMBER, repr(model.value)):
+        return stored
+    earlier = _name_with_checksum(model.value, [repr(model.value).encode(errors="replace")])
+    return json.loads(json.dumps(stored).replace(json.dumps(earlier), json.dumps(model)))
+
+
+def _name_with_checksum(value: Any, content: Iterable[bytes]) -> str:
+    """Return a name such as `<python>.Net#7c482bc3`, from an object's class and a hash of `content`."""
     digest = hashlib.sha256()
-    for part in _content(value):
+    for part in content:
         digest.update(part)
-    return Named(f"{UNSAVED}{type(value).__name__}#{digest.hexdigest()[:8]}", value)
+    return f"{UNSAVED}{type(value).__name__}#{digest.hexdigest()[:8]}"
 
 
 def as_plain(value: Any) -> Any:
@@ -131,5 +150,5 @@ def _content(value: Any) -> Iterator[bytes]:
         yield f"{array.shape}{some.tolist() if array.dtype.hasobject else ''}".encode(errors="replace")
         yield b"" if array.dtype.hasobject else some.tobytes()
     else:
-        # an address differs between instances, and so does the number in a name of Keras, as in sequential_2
-        yield re.sub(r" at 0x[0-9a-fA-F]+|_\d+(?=, built=\w+>$)", "", repr(value)).encode(errors="replace")
+        # an address differs between instances, and so does the number in a name of Keras
+        yield re.sub(f" at 0x[0-9a-fA-F]+|{_KERAS_NUMBER}", "", repr(value)).encode(errors="replace")

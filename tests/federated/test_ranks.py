@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+import torch
 
 from roleml import federated
 from roleml.shared.children import is_running
@@ -72,15 +73,20 @@ OPTIONS: dict[str, Any] = {"rounds": 2, "batch_size": 8, "test": 0, "validation"
 FILES = [f"{name}.npz" for name in ROWS]
 
 
-@pytest.fixture
-def single(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """The weights that the sites get with one process each."""
+@pytest.fixture(autouse=True)
+def _files(in_own_folder: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo" if sys.platform == "linux" else "lo0")
     for name, rows in ROWS.items():
         x = np.random.default_rng(rows).normal(size=(rows, 2)).astype(np.float32)
         np.savez(name, x=x, y=(x[:, 0] > 0).astype(int))
     Path("train.py").write_text(BEGINNING + DDP)
-    return federated.train(script="train.py", data=FILES, **OPTIONS).model
+
+
+def weights_without_ranks(files: list[str]) -> Any:
+    with torch.random.fork_rng():
+        torch.manual_seed(0)
+        model = torch.nn.Linear(2, 2)
+    return federated.train(model, files, lr=[0.5, 0.25], **OPTIONS).model.state_dict()
 
 
 def torchrun() -> str:
@@ -88,13 +94,14 @@ def torchrun() -> str:
     return shlex.join([sys.executable, "-m", "torch.distributed.run", "--nproc-per-node=2", *loopback])
 
 
-def living_ranks() -> list[int]:
+def living_ranks(started: int = 4) -> list[int]:
     pids = [int(file.name.removeprefix("pid-")) for file in Path().glob("pid-*")]
-    assert len(pids) == 2 + 4
+    assert len(pids) == started
     return [pid for pid in pids if is_running(pid, "python")]
 
 
-def assert_equal_with_half_batches(run: Any, single: Any) -> None:
+def assert_equal_with_half_batches(run: Any, files: list[str] = FILES) -> None:
+    single = weights_without_ranks(files)
     assert run.result["clients.batch"] == 4
     with np.load(run.folder / "model.npz") as saved:
         assert set(saved) == {"weight", "bias"}
@@ -102,26 +109,24 @@ def assert_equal_with_half_batches(run: Any, single: Any) -> None:
             np.testing.assert_allclose(saved[name], single[name], atol=1e-6)
 
 
-def test_two_ranks_of_torchrun_give_the_weights_of_one_process(single: Any) -> None:
+def test_two_ranks_of_torchrun_give_the_weights_of_one_process() -> None:
     run = federated.train(script="train.py", data=FILES, launcher=torchrun(), **OPTIONS)
-    assert_equal_with_half_batches(run, single)
+    assert_equal_with_half_batches(run)
     assert not living_ranks()
 
 
-def test_two_ranks_of_lightning_give_the_weights_of_one_process(single: Any) -> None:
+def test_two_ranks_of_lightning_give_the_weights_of_one_process() -> None:
     Path("train.py").write_text(BEGINNING + LIGHTNING)
-    assert_equal_with_half_batches(federated.train(script="train.py", data=FILES, **OPTIONS), single)
-    assert not living_ranks()
+    assert_equal_with_half_batches(federated.train(script="train.py", data=FILES[:1], **OPTIONS), FILES[:1])
+    assert not living_ranks(started=2)
 
 
-def test_sites_use_their_own_launcher_and_not_that_of_the_run(
-    single: Any, broker_node: Broker, tmp_path: Path
-) -> None:
+def test_sites_use_their_own_launcher_and_not_that_of_the_run(broker_node: Broker, tmp_path: Path) -> None:
     with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, tmp_path, list(ROWS)) as world:
         for name in ROWS:
             world.configure(name, data=f"{name}.npz", script="train.py", launcher=torchrun())
         world.start_all("hub", *ROWS)
         at_hub: dict[str, Any] = {"hub": world.urls["alice"], "fleet": {"at_least": 2}}
         run = federated.train(script="train.py", data=FILES[0], launcher="false", **at_hub, **OPTIONS)
-        assert_equal_with_half_batches(run, single)
+        assert_equal_with_half_batches(run)
         assert not living_ranks()

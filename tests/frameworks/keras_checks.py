@@ -9,6 +9,7 @@ import pytest
 
 from roleml import federated
 from roleml.hub.at_user.object_source import source_of_objects
+from roleml.library.models.keras import KerasModel
 from roleml.shared.usage import CommandError
 from tests.frameworks.keras_models import build, keras
 from tests.frameworks.samples import (
@@ -157,3 +158,9 @@ def test_bytecode_does_not_travel_to_sites() -> None:
     model = keras.Sequential([keras.Input((4,)), keras.layers.Lambda(lambda x: 2 * x)])
     with pytest.raises(CommandError, match="pass a function"):
         source_of_objects({"model": model})
+
+
+def test_a_rate_keeps_the_compiled_optimiser(caplog: pytest.LogCaptureFixture) -> None:
+    optimizer = KerasModel(build(optimizer="adam"), [4], lr=0.5).network.optimizer
+    assert (type(optimizer).__name__, optimizer.get_config()["learning_rate"]) == ("Adam", 0.5)
+    assert "own Adam from 0.001 to 0.5" in caplog.text

@@ -27,3 +27,9 @@ def build(**settings: Any) -> Any:
     adam = keras.optimizers.Adam(keras.optimizers.schedules.ExponentialDecay(0.05, 10, 0.8))
     model.compile(**{"optimizer": adam, "loss": "sparse_categorical_crossentropy", **settings})
     return model
+
+
+def numbered() -> Any:
+    """Return a model with the name that Keras gives to a program's second one."""
+    layer = keras.layers.Dense(3, kernel_initializer="zeros", name="dense_1")
+    return keras.Sequential([keras.Input((4,)), layer], name="sequential_1")

@@ -12,8 +12,8 @@ import torch
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
-from roleml.experiments.short_form import models as compiler
 from roleml.library.models.lightning import LightningModel
+from roleml.library.models.torch.wrapped import ModuleModel
 from tests.frameworks import lightning_models as mine
 from tests.frameworks.samples import (
     CLIENTS,
@@ -86,15 +86,6 @@ def test_a_resumed_run_is_the_same_run() -> None:
     train_in_order(mine.Classifier, rounds=1, checkpoint="state")
     resumed = train_in_order(mine.Classifier, checkpoint="state", resume=True)
     assert_same(resumed.model, train_in_order(mine.Classifier).model, 0)
-
-
-def test_a_run_that_began_as_a_plain_module_continues_so(caplog: pytest.LogCaptureFixture) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(compiler, "trains_with_lightning", lambda *_: False)
-        train_in_order(mine.Classifier, rounds=1, checkpoint="state")
-    resumed = train_in_order(mine.Classifier, checkpoint="state", resume=True)
-    assert_same(resumed.model, train_in_order(mine.Classifier().net).model, 0)
-    assert "because of the checkpoints" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -189,3 +180,21 @@ def test_an_option_keeps_the_weights(options: dict[str, Any], tolerance: float) 
 @pytest.mark.parametrize("options", LEARNING, ids=str)
 def test_the_model_learns(options: dict[str, Any]) -> None:
     assert accuracy_with(mine.Classifier, options) > 0.6
+
+
+def test_with_noise_batch_normalisation_is_fixed_as_in_a_plain_module() -> None:
+    model = LightningModel(module=mine.Usual, shape=[4], outputs=3)
+    plain = ModuleModel(module=mine.Usual, shape=[4], outputs=3)
+    for each in (model, plain):
+        with each.fixed_statistics():
+            each.train([points(8)])
+    assert not model.get_params()["net.1.running_mean"].any()
+    assert_same(model.module, plain.module)
+
+
+@pytest.mark.parametrize(("lr", "warns"), [(0.1, False), (0.6, True)])
+def test_a_rate_that_suits_only_sgd_has_a_warning(
+    lr: float, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    LightningModel(module=mine.Classifier, shape=[4], outputs=3, lr=lr).try_steps(points(8))
+    assert ("own Adam from 0.05" in caplog.text) == warns

@@ -1,7 +1,7 @@
 """Lightning, Keras and Flax. Each has its own process, since Keras chooses its backend once, on import.
 
 To work on the checks, name their file: KERAS_BACKEND=jax pytest tests/frameworks/keras_checks.py
-With ROLEML_ALL_TASKS=1, they try all options of `samples.py`, and not only a few.
+CI runs a sample of them. With ROLEML_ALL_TASKS=1, all checks run, with all options of `samples.py`.
 """
 
 from __future__ import annotations
@@ -17,16 +17,23 @@ from tests.programs import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra]
 
-#: Each model takes a second to compile on JAX, so it runs only the checks that depend on the backend.
-ON_JAX = "own_fit or averages or flax"
+FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
+#: the checks that CI runs on each backend, as pytest's option `-k`
+SAMPLES = {
+    "torch": (
+        "own_fit or averages or resumed or with_noise or refused or data_module or fedprox or fednova "
+        "or suits_only_sgd or compiled_optimiser or bytecode or old_checkpoints or (old_site and Classifier)"
+    ),
+    "jax": "own_fit or flax",
+}
 
 
-@pytest.mark.parametrize(("backend", "other"), [("torch", "lightning"), ("jax", "flax")])
-def test_models_train_as_in_their_framework(backend: str, other: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("backend", FILES)
+def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tmp"]
-    command += [f"tests/frameworks/{name}_checks.py" for name in ("keras", other)]
-    if backend == "jax" and not os.environ.get("ROLEML_ALL_TASKS"):
-        command += ["-k", ON_JAX]
+    command += [f"tests/frameworks/{name}_checks.py" for name in FILES[backend]]
+    if not os.environ.get("ROLEML_ALL_TASKS"):
+        command += ["-k", SAMPLES[backend]]
     environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(tmp_path)}
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr

@@ -18,7 +18,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.role.elements import ElementImplementation
-from roleml.library.script_clients import supervision
+from roleml.library.script_clients import loop, supervision
 from roleml.library.script_clients.process import Script
 from roleml.library.script_clients.ranks import BatchDivider, RankAnswer, merge_answers
 from roleml.library.script_clients.rendezvous import Place, Rendezvous
@@ -181,3 +181,17 @@ def test_the_mean_over_the_ranks_is_that_of_each_whole_batch(samples: int, size:
 def test_the_ranks_give_one_answer(second: int | None, samples: int) -> None:
     answers = [RankAnswer(None, second, {"loss": 3}), RankAnswer({"w": 1}, 10, {"loss": 1, "f1": 0.5})]
     assert merge_answers(answers) == ({"w": 1}, samples, {"loss": 2, "f1": 0.5})
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize(("has_group", "batch"), [(True, 4), (False, 8)])
+def test_a_rank_that_trains_alone_gets_whole_batches(
+    has_group: bool, batch: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import torch
+
+    monkeypatch.setattr(loop, "place_without_actor", lambda: Place(0, 2))
+    monkeypatch.setattr(torch.distributed, "is_initialized", lambda: has_group)
+    data = torch.arange(32.0).reshape(16, 2), torch.arange(16) % 2
+    first = next(loop.rounds(torch.nn.Linear(2, 2), data, batch_size=8, test=0, validation=0))
+    assert [len(labels) for _, labels in first.batches()] == [batch, batch]

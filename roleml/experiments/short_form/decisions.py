@@ -22,7 +22,7 @@ from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.runs.compat import has_first_guesses
 from roleml.runs.json_values import plain
 from roleml.runs.resuming import Saved
-from roleml.shared.named import Named, with_objects
+from roleml.shared.named import Named, with_current_name, with_objects
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -139,7 +139,8 @@ class Decisions:
 
         The result is also True if those options were not stored.
         """
-        return self.options is None or self.options == _deciding_options(section)
+        options = with_current_name(self.options, section.get("model"))
+        return options is None or options == _deciding_options(section)
 
     def applied_to(
         self, reading: Mapping[str, Any], *, passes_before: int | None = None, is_of_script: bool = False

@@ -19,6 +19,7 @@ from roleml.library.models.bases import Kind
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras_copies import assign, copy_model, custom_objects_of, values_of
+from roleml.library.models.optimizers import warn_of_high_rate
 from roleml.library.models.own_code import contents_of
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -133,6 +134,7 @@ class KerasModel:
             changes["optimizer"] = _build_optimizer(optimizer or "sgd", optimizer_args, lr)
         elif lr is not None:
             own = getattr(network.optimizer, "inner_optimizer", network.optimizer)
+            warn_of_high_rate(lr, own, float(as_array(keras.ops.convert_to_tensor(own.learning_rate))))
             changes["optimizer"] = type(own).from_config({**own.get_config(), "learning_rate": float(lr)})
         if not changes:
             return

@@ -23,7 +23,7 @@ from roleml.library.data.counting import samples_in
 from roleml.library.models.arrays import leaves
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
-from roleml.library.models.optimizers import options_for_group
+from roleml.library.models.optimizers import options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch
 from roleml.library.models.torch.copies import copy_module
@@ -36,6 +36,7 @@ from roleml.library.models.torch.lightning_trainer import (
     restore_optimizers,
     skip,
 )
+from roleml.library.models.torch.normalisation import has_fixed_buffers
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.library.models.torch.trial import FAILURES
 from roleml.library.models.torch.wrapped import (
@@ -164,7 +165,7 @@ class LightningModel(ModuleModel):
         if epoch + 1 != self._max_epochs:
             hooks |= dict.fromkeys(("on_train_end", "on_fit_end"), skip)
         for name, layer in network.named_modules():
-            layer.training = name not in self._layers_in_eval
+            layer.training = name not in self._layers_in_eval and not has_fixed_buffers(layer)
         metrics = _EpochMetrics()
         adjustments = ExitStack()
 
@@ -238,7 +239,18 @@ class LightningModel(ModuleModel):
             if network.automatic_optimization:
                 network.optimizer_step = lambda epoch, index, optimizer, closure: closure()
             trainer.fit(network, _TrainerBatches(data))
+            self._compare_rates(trainer.optimizers)
             return metrics.result(trainer)
+
+    def _compare_rates(self, optimizers: Sequence[Optimizer]) -> None:
+        """Warn if the option `lr` is far above the rates of the module's own optimisers."""
+        if self._lr is None or self._replacements:
+            return
+        for optimizer in optimizers:
+            # a scheduler with a warm-up has lowered "lr" already
+            keys = ("lr", "initial_lr", "max_lr")
+            rates = [float(group.get(key) or 0) for group in optimizer.param_groups for key in keys]
+            warn_of_high_rate(self._lr, optimizer, max(rates))
 
     @contextmanager
     def _trainer(

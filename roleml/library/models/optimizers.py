@@ -1,10 +1,15 @@
-"""The rules for optimisers whose layers have their own learning rates. They need no framework."""
+"""The rules by which the option `lr` applies to the optimisers of users. They need no framework."""
 
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Mapping
 from typing import Any
+
+from roleml.core.logs import warn_once
+
+logger = logging.getLogger("roleml.models")
 
 #: The training option with the `lr` that the optimiser was built with.
 BASE_LR = "base_lr"
@@ -25,3 +30,14 @@ def options_for_group(options: Mapping[str, Any], group_lr: Any) -> Mapping[str,
     if BASE_LR not in options or "lr" not in options:
         return options
     return {**options, "lr": options["lr"] * (group_lr / options[BASE_LR])}
+
+
+def warn_of_high_rate(lr: float, optimizer: Any, own_rate: float) -> None:
+    """Warn if `lr` replaces a much lower rate of a model's own optimiser, and so may be meant for SGD."""
+    name = type(optimizer).__name__
+    if name != "SGD" and 0 < 10 * own_rate < lr:
+        warn_once(
+            logger,
+            f"'lr' raises the rate of the model's own {name} from {own_rate:.3g} to {lr:.3g}; if that rate "
+            "is meant for SGD, add 'optimizer: sgd'",
+        )

@@ -68,12 +68,18 @@ class _Share:
         if part not in self._batches:  # new batches would repeat the order of the first pass
             batches: Any = self.data.batches(part, self.client)
             if part == "train":
-                self.divider = BatchDivider(self._place, batches.batch_size, len(batches.dataset))
+                self.divider = BatchDivider(self._place_in_batch, batches.batch_size, len(batches.dataset))
                 batches.divider = self.divider
             if ONE_BATCH in os.environ:
                 batches = FirstBatch(batches)
             self._batches[part] = self._weights.batches(batches)
         return self._batches[part]
+
+    def _place_in_batch(self) -> Place:
+        """Return the place among the ranks that share each batch. A rank that trains alone gets all of it."""
+        if self._weights.may_share_gradients():
+            return self._place()
+        return Place(0, 1)
 
 
 class Round:

@@ -17,8 +17,8 @@ logger = logging.getLogger("roleml.scripts")
 class BatchDivider:
     """The choice of one rank's samples in each training batch.
 
-    All ranks make the same number of steps, and the mean of their gradients is that of the whole batch. For
-    this, each rank gets all of a last batch that cannot be divided evenly.
+    All ranks make the same number of steps. If their number divides the batch size, the mean of their
+    gradients is that of the whole batch. For this, each rank gets all of an uneven last batch.
     """
 
     def __init__(self, place: Callable[[], Place], batch_size: int, samples: int) -> None:

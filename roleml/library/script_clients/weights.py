@@ -38,6 +38,10 @@ class ArrayWeights:
         """Return batches of arrays in the form that the model reads."""
         return batches
 
+    def may_share_gradients(self) -> bool:
+        """Return False if the ranks of the script cannot be training this model together."""
+        return True
+
     def training(self) -> AbstractContextManager[None]:
         """Return the context in which the script trains the model."""
         return nullcontext()
@@ -60,6 +64,11 @@ class _ModuleWeights(ArrayWeights):
         from roleml.library.models.torch.wrapped import TensorBatches
 
         return TensorBatches(batches)
+
+    def may_share_gradients(self) -> bool:
+        from torch import distributed
+
+        return bool(distributed.is_available() and distributed.is_initialized())
 
     def read(self) -> dict[str, Any]:
         tensors = self._tensors()

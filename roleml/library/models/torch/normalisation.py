@@ -41,6 +41,11 @@ def fixed_buffers(module: nn.Module, buffers: Iterable[torch.Tensor]) -> Iterato
             layer.training = training
 
 
+def has_fixed_buffers(layer: nn.Module) -> bool:
+    """Tell whether `fixed_buffers` is keeping a layer in evaluation mode."""
+    return getattr(layer.train, "func", None) is _train_children_only
+
+
 @contextmanager
 def fixed_statistics_of(model: Any) -> Iterator[None]:
     """Freeze running statistics, as of batch norm, in all torch modules of a model, within the context.

@@ -1,0 +1,72 @@
+"""a1609ed9 trained Lightning and Keras models as plain modules. `test_frameworks.py` runs this file."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.packing import Draft
+from tests.frameworks.keras_models import build, numbered
+from tests.frameworks.lightning_models import Classifier
+from tests.frameworks.samples import train_in_order
+from tests.released.conftest import package_of  # noqa: F401  # a fixture
+
+# Keras causes this warning when a model on the torch backend is copied.
+pytestmark = pytest.mark.filterwarnings("ignore:__array__ implementation:DeprecationWarning")
+
+BEGIN = """
+import torch
+from keras_models import numbered
+from lightning_models import Classifier
+from samples import train_in_order
+
+for make in (numbered, Classifier):
+    train_in_order(make(), algorithm="fedprox", rounds=1, checkpoint=make.__name__)
+    whole = train_in_order(make(), algorithm="fedprox")
+    torch.save([each.detach() for each in whole.model.parameters()], f"{make.__name__}.pt")
+"""
+UNPACK = """
+import pathlib
+from roleml.hub.submission import Submission
+
+Submission.unpack(pathlib.Path("submission").read_bytes())
+"""
+
+
+@pytest.fixture
+def run_released(request: pytest.FixtureRequest) -> Any:
+    folders = [request.getfixturevalue("package_of")("a1609ed9"), str(Path(__file__).parent)]
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(folders)}
+    return lambda code: subprocess.run(
+        [sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=False
+    )
+
+
+def test_old_checkpoints_continue_as_they_began(run_released: Any, caplog: pytest.LogCaptureFixture) -> None:
+    begun = run_released(BEGIN)
+    assert begun.returncode == 0, begun.stderr
+    for make in (numbered, Classifier):
+        for rounds in (2, 3):  # the second part has the stored settings of this version
+            run = train_in_order(
+                make(), algorithm="fedprox", rounds=rounds, checkpoint=make.__name__, resume=True
+            )
+        torch.testing.assert_close(list(run.model.parameters()), torch.load(f"{make.__name__}.pt"))
+        assert "because of the checkpoints" in caplog.text
+        caplog.clear()
+
+
+@pytest.mark.parametrize(("model", "framework"), [(build, "Keras"), (Classifier, "Lightning")])
+def test_an_old_site_refuses_the_run(run_released: Any, model: Any, framework: str) -> None:
+    rows = [f"{n % 7},{n % 5},{n % 4},{n % 6},{'xyz'[n % 3]}" for n in range(60)]
+    Path("sample.csv").write_text("\n".join(["a,b,c,d,label", *rows]))
+    experiment = experiment_of(model=model, data="sample.csv")
+    draft = Draft(experiment.path, experiment.short, from_python=True).with_fleet({})
+    Path("submission").write_bytes(draft.submission().pack())
+    assert f"later RoleML for {framework}" in run_released(UNPACK).stderr
