@@ -164,3 +164,11 @@ def test_a_rate_keeps_the_compiled_optimiser(caplog: pytest.LogCaptureFixture) -
     optimizer = KerasModel(build(optimizer="adam"), [4], lr=0.5).network.optimizer
     assert (type(optimizer).__name__, optimizer.get_config()["learning_rate"]) == ("Adam", 0.5)
     assert "own Adam from 0.001 to 0.5" in caplog.text
+
+
+def test_dropout_without_a_seed_continues_after_a_checkpoint() -> None:
+    rates = keras.optimizers.schedules.CosineDecay(0.05, 4)
+    options: dict[str, Any] = {"data": CLIENTS[:1], "model_args": {"dropout_seed": None}, "lr": rates}
+    train_in_order(build, rounds=1, checkpoint="state", **options)
+    resumed = train_in_order(build, rounds=2, checkpoint="state", resume=True, **options)
+    assert_same(resumed.model, train_in_order(build, rounds=2, **options).model, 0)

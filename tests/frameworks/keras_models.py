@@ -15,14 +15,18 @@ class Doubling(keras.layers.Layer):
         return 2 * x
 
 
-def build(**settings: Any) -> Any:
+def build(dropout_seed: int | None = 2, **settings: Any) -> Any:
     layers = keras.layers
     weights = keras.initializers.GlorotUniform(seed=1)
     hidden = [
         layers.Dense(8, use_bias=False, kernel_initializer=weights),
         layers.BatchNormalization(momentum=0.5),
     ]
-    head = [layers.Dropout(0.1, seed=2), Doubling(), layers.Dense(3, "softmax", kernel_initializer=weights)]
+    head = [
+        layers.Dropout(0.1, seed=dropout_seed),
+        Doubling(),
+        layers.Dense(3, "softmax", kernel_initializer=weights),
+    ]
     model = keras.Sequential([keras.Input((4,)), *hidden, *head])
     adam = keras.optimizers.Adam(keras.optimizers.schedules.ExponentialDecay(0.05, 10, 0.8))
     model.compile(**{"optimizer": adam, "loss": "sparse_categorical_crossentropy", **settings})

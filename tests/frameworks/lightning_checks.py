@@ -198,3 +198,20 @@ def test_a_rate_that_suits_only_sgd_has_a_warning(
 ) -> None:
     LightningModel(module=mine.Classifier, shape=[4], outputs=3, lr=lr).try_steps(points(8))
     assert ("own Adam from 0.05" in caplog.text) == warns
+
+
+def test_a_rate_keeps_the_ratios_of_the_layers() -> None:
+    run = train_in_order(mine.SlowBody, CLIENTS[:1], lr=0.3)
+    assert_same(run.model, fit(mine.SlowBody(0.3), CLIENTS[0], epochs=3))
+
+
+def test_a_cycle_that_ends_before_the_run_has_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    model = LightningModel(module=mine.OneCycle, shape=[4], outputs=3, max_epochs=1)
+    for has_ended in (False, True):
+        model.train([points(8)] * 4)
+        assert ("OneCycleLR has ended" in caplog.text) == has_ended
+
+
+def test_the_class_of_a_data_module_is_refused() -> None:
+    with pytest.raises(ValueError, match=r"such as Points\(\)"):
+        federated.train(mine.Classifier, Points, clients=2)

@@ -125,3 +125,13 @@ class Regressor(Classifier):
 
     def training_step(self, batch: Any, _: int) -> Any:
         return (self(batch[0]) - batch[1]).square().mean()
+
+
+class SlowBody(Usual):
+    def __init__(self, rate: float = 0.1) -> None:
+        super().__init__()
+        self.rate = rate
+
+    def configure_optimizers(self) -> Any:
+        body = {"params": self.net[:2].parameters(), "lr": self.rate / 100}
+        return torch.optim.SGD([body, {"params": self.net[2].parameters()}], self.rate)

@@ -56,7 +56,7 @@ def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool
     try:
         schedule = Schedule(with_objects(written), rounds)
         schedule.require_rounds(rounds)
-        values = [schedule(number) for number in range(rounds)]
+        values = [_as_scalar(schedule(number)) for number in range(rounds)]
     except (ConfigError, ValueError, TypeError, ArithmeticError, LookupError) as error:
         raise option_error(option, f"is neither a number nor a valid schedule: {error}") from error
     for number, value in enumerate(values):
@@ -67,6 +67,13 @@ def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool
                 "[3, 2, 1], {0: 3, 10: 1} or {type: cosine, options: {start: 3}}",
             )
     return list(map(float, values)), schedule.is_named
+
+
+def _as_scalar(value: Any) -> Any:
+    """Convert a tensor without dimensions, as a schedule of Keras or Optax returns it, to a number."""
+    if getattr(value, "ndim", None) == 0:
+        return value.item()
+    return value
 
 
 def base_rate(rates: list[float]) -> float:

@@ -26,7 +26,7 @@ from roleml.library.data.sources import Piece, Source, extra
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
-from roleml.library.models.frameworks import is_data_module
+from roleml.library.models.frameworks import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean, nearest
@@ -250,6 +250,10 @@ def _check_function(function: Any, part: str | None) -> None:
 
     `part` is the option to name in the error, such as "test", or None for `data`.
     """
+    if is_data_module_class(function):  # its first parameter is usually a folder or the batch size
+        raise option_error(
+            part or "data", f"is the class of a data module; pass an instance, such as {function.__name__}()"
+        )
     try:
         inspect.signature(function).bind(0)
     except TypeError as error:

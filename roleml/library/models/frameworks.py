@@ -40,6 +40,11 @@ def is_data_module(value: Any) -> bool:
     return lightning_package_of(value, "LightningDataModule") is not None
 
 
+def is_data_module_class(value: Any) -> bool:
+    """Tell whether a value is a subclass of `LightningDataModule`."""
+    return isinstance(value, type) and any(base.__name__ == "LightningDataModule" for base in value.__mro__)
+
+
 def is_keras_model(value: Any) -> bool:
     """Tell whether a value is a model of Keras 3. On the torch backend, that is also a torch module."""
     return is_instance_by_name(value, "keras", "Model") and hasattr(sys.modules["keras"], "ops")

@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.actor import rng_state
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import are_distributions, as_array, as_metrics, leaves
 from roleml.library.models.bases import Kind
@@ -77,6 +78,7 @@ class KerasModel:
         self._evaluate = as_definition(evaluate)
         self._device = device
         self._lock = threading.RLock()
+        self._has_built_metrics = False
         definition = as_definition(module)  # its file may choose the backend
         with self._in_use():
             self.network = _build_or_copy(definition, arguments or {}, copies=copies)
@@ -264,12 +266,14 @@ class KerasModel:
         """Return the loss, the compiled metrics and a classifier's `accuracy`, or `{}` without batches."""
         if isinstance(data, Iterator):
             data = list(data)
-        with self._in_use():
+        # on torch, Keras's loader draws a global random number, which another client's dropout would miss
+        with rng_state.seeded("test"), self._in_use():
+            if self._evaluate is not None:
+                pairs = self._batches_for_user(data)
+                return as_metrics(self._evaluate(self.network, pairs), self._task) if pairs else {}
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}
-            if self._evaluate is not None:
-                return as_metrics(self._evaluate(self.network, self._batches_for_user(data)), self._task)
             metrics = _scalar_metrics(self.network.evaluate(batches, verbose=0, return_dict=True))
             if "accuracy" not in metrics and (self._task == "classification" or self.predicts_one_class):
                 metrics["accuracy"] = self._accuracy(data)
@@ -353,9 +357,23 @@ class KerasModel:
         first = next(pairs, None)
         if first is None:
             return None
-        if self.network.steps_per_execution > 1:  # else Keras uses up batches to build its metrics
-            self.network.evaluate(*first, verbose=0)
+        if not self._has_built_metrics:
+            self._build_metrics(first)
         return (pair for pair in itertools.chain([first], pairs))
+
+    def _build_metrics(self, batch: tuple[Any, Any]) -> None:
+        """Let Keras build its loss and metrics on a batch, without changing the model's state.
+
+        Otherwise, the first `fit` does so. On torch, that takes random numbers, so a resumed run would
+        differ. With `steps_per_execution`, it uses up batches.
+        """
+        self._has_built_metrics = True
+        is_on_torch = is_instance_by_name(self.network, "torch.nn", "Module")
+        if (is_on_torch and self._loss is not None) or self.network.steps_per_execution > 1:
+            state = self.state_dict()
+            with rng_state.preserved():
+                self.network.evaluate(*batch, verbose=0)
+            self.load_state_dict(state)
 
     def _batches_for_user(self, data: Iterable[Any]) -> list[Any]:
         """Return the batches for the user's `fit` or `evaluate`, as pairs of the backend's tensors."""

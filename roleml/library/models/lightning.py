@@ -23,7 +23,7 @@ from roleml.library.data.counting import samples_in
 from roleml.library.models.arrays import leaves
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
-from roleml.library.models.optimizers import options_for_group, warn_of_high_rate
+from roleml.library.models.optimizers import BASE_LR, options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch
 from roleml.library.models.torch.copies import copy_module
@@ -79,7 +79,7 @@ class LightningModel(ModuleModel):
         Args:
             max_epochs: the epochs of the whole run, which the module reads as `trainer.max_epochs`.
             optimizer: replaces `configure_optimizers`.
-            lr: replaces the learning rates and the schedulers of `configure_optimizers`.
+            lr: replaces the highest rate and the schedulers of `configure_optimizers`.
         """
         network: Any = build_or_copy_module(module, arguments or {}, copies=copies)
         if lightning_package_of(network) is None:
@@ -247,10 +247,7 @@ class LightningModel(ModuleModel):
         if self._lr is None or self._replacements:
             return
         for optimizer in optimizers:
-            # a scheduler with a warm-up has lowered "lr" already
-            keys = ("lr", "initial_lr", "max_lr")
-            rates = [float(group.get(key) or 0) for group in optimizer.param_groups for key in keys]
-            warn_of_high_rate(self._lr, optimizer, max(rates))
+            warn_of_high_rate(self._lr, optimizer, _highest_rate(optimizers))
 
     @contextmanager
     def _trainer(
@@ -390,20 +387,42 @@ def _layers_in_eval(module: nn.Module) -> list[str]:
     return [name for name, layer in module.named_modules() if not layer.training]
 
 
+def _configured_rate(group: Mapping[str, Any]) -> float:
+    """Return the learning rate of a parameter group, without the effect of a scheduler's warm-up."""
+    return float(group.get("max_lr") or group.get("initial_lr") or group.get("lr") or 0)
+
+
+def _highest_rate(optimizers: Sequence[Optimizer]) -> float:
+    """Return the highest learning rate with which a parameter group of the optimisers was configured."""
+    groups = [group for optimizer in optimizers for group in optimizer.param_groups]
+    return max(map(_configured_rate, groups), default=0.0)
+
+
 @contextmanager
 def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
-    """Set options of a trainer's optimisers within the context. With `lr`, its schedulers do nothing."""
+    """Set options of a trainer's optimisers within the context.
+
+    With `lr`, its schedulers do nothing, and the parameter groups keep the ratios of their rates.
+    """
+    if "lr" in options and _highest_rate(trainer.optimizers):
+        options = {BASE_LR: _highest_rate(trainer.optimizers), **options}
     with ExitStack() as undo:
         for optimizer in trainer.optimizers:
             for group in optimizer.param_groups:
                 names = options.keys() & group.keys()
                 undo.callback(group.update, {name: group[name] for name in names})
-                own = options_for_group(options, group.get("lr"))
+                own = options_for_group(options, _configured_rate(group))
                 group.update({name: own[name] for name in names})
         for config in trainer.lr_scheduler_configs:
             scheduler = config.scheduler
             # OneCycleLR raises an error after its last step, which a fast or resumed client may pass
             has_ended = hasattr(scheduler, "total_steps") and scheduler.last_epoch >= scheduler.total_steps
+            if has_ended and "lr" not in options:
+                warn_once(
+                    logger,
+                    f"{type(scheduler).__name__} has ended before the run, and keeps its last, low rate; "
+                    "for a new cycle, begin a run with 'start_from'",
+                )
             if "lr" in options or has_ended:
                 config.reduce_on_plateau = False
                 config.monitor = None
