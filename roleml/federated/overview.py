@@ -258,7 +258,7 @@ class Overview:
         """
         trial = trial_findings(self._model.element)
         options = self.plan.options
-        if trial.get("one_class"):
+        if trial.get("one_class") or getattr(self.model, "predicts_one_class", False):
             yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
             return
         if self._has_one_hot_labels():

@@ -256,6 +256,7 @@ def test_an_interrupted_sweep_cancels_the_jobs_of_its_launcher_and_continues_lat
     ("launcher", "code", "message"),
     [
         ("true", 1, "a launcher that waits"),
+        ("false", 1, "the launcher has ended with the exit code 1"),
         ("no-srun -n 1", 2, "needs the program 'no-srun'"),
         ("", 2, "write a command"),
     ],

@@ -167,8 +167,12 @@ def test_a_rate_keeps_the_compiled_optimiser(caplog: pytest.LogCaptureFixture) -
 
 
 def test_dropout_without_a_seed_continues_after_a_checkpoint() -> None:
-    rates = keras.optimizers.schedules.CosineDecay(0.05, 4)
-    options: dict[str, Any] = {"data": CLIENTS[:1], "model_args": {"dropout_seed": None}, "lr": rates}
+    options: dict[str, Any] = {"data": CLIENTS[:1], "model_args": {"dropout_seed": None}}
     train_in_order(build, rounds=1, checkpoint="state", **options)
     resumed = train_in_order(build, rounds=2, checkpoint="state", resume=True, **options)
     assert_same(resumed.model, train_in_order(build, rounds=2, **options).model, 0)
+
+
+def test_a_schedule_that_counts_steps_is_refused() -> None:
+    with pytest.raises(ValueError, match="set it in 'compile'"):
+        train_in_order(build, lr=keras.optimizers.schedules.CosineDecay(0.05, 100))

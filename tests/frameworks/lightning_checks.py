@@ -141,6 +141,9 @@ class Points(lightning.LightningDataModule):
     def test_dataloader(self) -> Any:
         return [loader(self.parts[2])]
 
+    def predict_dataloader(self) -> Any:
+        return loader(points(5))
+
 
 def test_a_data_module_gives_the_parts_and_the_steps_give_the_metrics() -> None:
     run = federated.train(mine.Validating, Points(), clients=1, rounds=1, shuffle=False)
@@ -150,6 +153,7 @@ def test_a_data_module_gives_the_parts_and_the_steps_give_the_metrics() -> None:
     x, y = points(20, 4)
     assert run.result["test_input"] == pytest.approx(x.mean(), abs=1e-6)
     assert run.result["test_accuracy"] == np.mean(run.predict(x) == y)
+    assert run.predict(Points()) == run.predict(points(5)[0])
     assert federated.train(mine.Classifier, [Points(), Points()], rounds=1).data.size("train") == 64
 
 
@@ -215,3 +219,21 @@ def test_a_cycle_that_ends_before_the_run_has_a_warning(caplog: pytest.LogCaptur
 def test_the_class_of_a_data_module_is_refused() -> None:
     with pytest.raises(ValueError, match=r"such as Points\(\)"):
         federated.train(mine.Classifier, Points, clients=2)
+
+
+def test_a_hook_that_needs_a_validation_is_refused_with_its_line() -> None:
+    class Reading(mine.Validating):
+        def on_train_epoch_end(self) -> None:
+            print(self.trainer.callback_metrics["val/f1"])
+
+    with pytest.raises(ValueError, match=r"clients do not validate.*lightning_checks\.py:\d+"):
+        train_in_order(Reading)
+
+
+def test_an_unused_predict_step_has_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    class Predicting(mine.Usual):
+        def predict_step(self, batch: Any) -> Any:
+            return self(batch[0]).topk(2)
+
+    train_in_order(Predicting, CLIENTS[:1], rounds=1)
+    assert "for its predict_step" in caplog.text

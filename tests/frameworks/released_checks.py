@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,9 +12,11 @@ from typing import Any
 import pytest
 import torch
 
+from roleml.experiments.short_form import models as compiler
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
-from tests.frameworks.keras_models import build, numbered
+from roleml.shared import named
+from tests.frameworks.keras_models import numbered
 from tests.frameworks.lightning_models import Classifier
 from tests.frameworks.samples import train_in_order
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
@@ -62,11 +65,27 @@ def test_old_checkpoints_continue_as_they_began(run_released: Any, caplog: pytes
         caplog.clear()
 
 
-@pytest.mark.parametrize(("model", "framework"), [(build, "Keras"), (Classifier, "Lightning")])
-def test_an_old_site_refuses_the_run(run_released: Any, model: Any, framework: str) -> None:
+@pytest.mark.parametrize(
+    ("model", "framework"), [("keras_models.build", "Keras"), ("lightning_models.Classifier", "Lightning")]
+)
+def test_an_old_site_refuses_the_run(run_released: Any, model: str, framework: str) -> None:
+    shutil.copy(Path(__file__).with_name(model).with_suffix(".py"), ".")
     rows = [f"{n % 7},{n % 5},{n % 4},{n % 6},{'xyz'[n % 3]}" for n in range(60)]
     Path("sample.csv").write_text("\n".join(["a,b,c,d,label", *rows]))
     experiment = experiment_of(model=model, data="sample.csv")
     draft = Draft(experiment.path, experiment.short, from_python=True).with_fleet({})
     Path("submission").write_bytes(draft.submission().pack())
     assert f"later RoleML for {framework}" in run_released(UNPACK).stderr
+
+
+@pytest.mark.parametrize("make", [numbered, Classifier])
+def test_a_run_that_began_as_a_plain_module_continues_so(make: Any) -> None:
+    """It imitates a1609ed9, which is faster than importing the frameworks in another process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(compiler, "trains_with_lightning", lambda *_: False)
+        patch.setattr(compiler, "trains_with_keras", lambda *_: False)
+        patch.setattr(named, "_KERAS_NUMBER", "^$")
+        train_in_order(make(), rounds=1, checkpoint="state")
+        whole = train_in_order(make(), rounds=2)
+    resumed = train_in_order(make(), rounds=2, checkpoint="state", resume=True)
+    torch.testing.assert_close(list(resumed.model.parameters()), list(whole.model.parameters()))

@@ -21,8 +21,8 @@ FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
 #: the checks that CI runs on each backend, as pytest's option `-k`
 SAMPLES = {
     "torch": (
-        "own_fit or averages or resumed or with_noise or refused or data_module or fedprox or fednova "
-        "or suits_only_sgd or compiled_optimiser or bytecode or old_checkpoints or (old_site and Classifier)"
+        "(own_fit and not (OneCycle or WithoutForward)) or averages or without_a_seed or with_noise "
+        "or refused or data_module or fedprox or a_rate_keeps or bytecode or began_as or old_site"
     ),
     "jax": "own_fit or flax",
 }

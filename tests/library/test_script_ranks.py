@@ -195,3 +195,10 @@ def test_a_rank_that_trains_alone_gets_whole_batches(
     data = torch.arange(32.0).reshape(16, 2), torch.arange(16) % 2
     first = next(loop.rounds(torch.nn.Linear(2, 2), data, batch_size=8, test=0, validation=0))
     assert [len(labels) for _, labels in first.batches()] == [batch, batch]
+
+
+@pytest.mark.usefixtures("launcher")
+def test_a_launcher_that_fails_at_once_is_named() -> None:
+    script = Script("ranks.py", launcher="false")
+    with closing(script), pytest.raises(RuntimeError, match="the launcher false runs it in place of python"):
+        script.first()

@@ -70,6 +70,8 @@ def framework_warnings(plan: Plan, model: Any, data: Data | None) -> Iterator[st
     module = model.module
     if model.scales_target:
         module = module.module
+    if lightning_package_of(module) and overrides_hook(module, "predict_step"):
+        yield "'predict' uses the module's forward; for its predict_step, give the run's model to a Trainer"
     if is_keras_model(module):
         reason = _obstacle_to_keras(plan) or "the raw batches"
         yield (

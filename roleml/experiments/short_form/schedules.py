@@ -14,6 +14,7 @@ from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.library.compat import declared
+from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.optimizers import BASE_LR
 from roleml.library.rounds.schedules import Schedule
 from roleml.shared.collections.nested import value_at
@@ -53,10 +54,14 @@ def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool
     """Return an option's finite number for each round, and whether its schedule has a name like `cosine`."""
     if type(written) is str and "." not in written:
         written = {"type": written}
+    if is_instance_by_name(with_objects(written), "keras.optimizers.schedules", "LearningRateSchedule"):
+        raise option_error(option, "is a schedule of Keras, which counts steps; set it in 'compile'")
+    if isinstance(written, Mapping):
+        _check_keys(option, written)
     try:
         schedule = Schedule(with_objects(written), rounds)
         schedule.require_rounds(rounds)
-        values = [_as_scalar(schedule(number)) for number in range(rounds)]
+        values = [_value_in_round(schedule, number) for number in range(rounds)]
     except (ConfigError, ValueError, TypeError, ArithmeticError, LookupError) as error:
         raise option_error(option, f"is neither a number nor a valid schedule: {error}") from error
     for number, value in enumerate(values):
@@ -69,8 +74,21 @@ def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool
     return list(map(float, values)), schedule.is_named
 
 
-def _as_scalar(value: Any) -> Any:
-    """Convert a tensor without dimensions, as a schedule of Keras or Optax returns it, to a number."""
+def _check_keys(option: str, written: Mapping[Any, Any]) -> None:
+    """Raise ValueError unless the keys of a schedule are rounds, or else `type` and `options`."""
+    for key in written:
+        if "type" in written and key not in ("type", "options"):
+            raise option_error(option, f"has the key {key!r} beside 'type'; move it into 'options'")
+        if "type" not in written and not str(key).isdigit():
+            raise option_error(option, f"has the key {key!r}; write rounds from 0, or 'type' and 'options'")
+
+
+def _value_in_round(schedule: Schedule, number: int) -> Any:
+    """Return a schedule's value in a round. A tensor without dimensions becomes a number."""
+    try:
+        value = schedule(number)
+    except (ArithmeticError, LookupError) as error:
+        raise ValueError(f"{error} in round {number}") from error
     if getattr(value, "ndim", None) == 0:
         return value.item()
     return value

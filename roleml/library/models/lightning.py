@@ -52,6 +52,7 @@ logger = logging.getLogger("roleml.models")
 _UNSCORED = {"match": None, "accuracy": False, "unusual": True}
 #: the parts of a logged name that tell the split, as in `val_loss`, `train/acc` and `loss/val`
 _SPLIT_IN_NAME = re.compile(r"^(train|training|val|valid|validation|test)[_/]|[_/](train|val|test)$")
+_VALIDATION_METRIC = re.compile(r"\bval(id|idation)?[_/]|[_/]val\b")
 
 
 class LightningModel(ModuleModel):
@@ -128,7 +129,11 @@ class LightningModel(ModuleModel):
             with BroadcastWatch() as watch:
                 self._measure_training_step([batch])
         except FAILURES as error:
-            raise ValueError(f"Lightning fails on a batch: {type(error).__name__}: {error}") from error
+            text = f"Lightning fails on a batch: {type(error).__name__}: {error}"
+            if isinstance(error, KeyError) and _VALIDATION_METRIC.search(str(error)):
+                text += "; clients do not validate while they train, so read it in on_validation_end"
+            # the traceback lets the message name the user's line
+            raise ValueError(text).with_traceback(error.__traceback__) from error
         if watch.has_seen and not isinstance(batch, RawBatch):
             warn_once(
                 logger,
@@ -418,6 +423,8 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
             # OneCycleLR raises an error after its last step, which a fast or resumed client may pass
             has_ended = hasattr(scheduler, "total_steps") and scheduler.last_epoch >= scheduler.total_steps
             if has_ended and "lr" not in options:
+                for group in scheduler.optimizer.param_groups:  # its last step has gone past the minimum
+                    group["lr"] = group.get("min_lr", group["lr"])
                 warn_once(
                     logger,
                     f"{type(scheduler).__name__} has ended before the run, and keeps its last, low rate; "

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.data_modules import samples_to_predict
 from roleml.library.data.dataset_items import new_batches
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.preparation import Preparation
@@ -97,6 +98,7 @@ class Predictor:
             yield (self._model.predict_proba if self.classes else self._model.predict)(samples)
             return
         preparation = self._preparation()
+        samples = samples_to_predict(samples)
         step, schema, done = preparation.options.batch_size, preparation.schema, 0
         if preparation.options.raw:
             for x, size in self._batches(samples):
@@ -123,6 +125,7 @@ class Predictor:
     def _batches(self, samples: Any) -> Iterator[tuple[Any, int]]:
         """Yield the inputs of a torch module, each batch with its number of samples."""
         preparation = self._preparation()
+        samples = samples_to_predict(samples)
         options = preparation.options
         if options.raw:
             samples = preparation.apply_reader(samples)

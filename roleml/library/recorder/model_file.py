@@ -16,6 +16,8 @@ def write_npz(model: Any, file: IO[bytes]) -> None:
     """Write the arrays and tensors of `get_params` for `numpy.load`. A warning says if the model has more."""
     params = model.get_params() if hasattr(model, "get_params") else None
     entries = named(params) or {"params": params}
+    if isinstance(params, dict) and not params:  # such as those of a script that has failed to start
+        entries = {}
     arrays: dict[str, Any] = {name: as_array(value) for name, value in entries.items() if is_numeric(value)}
     if missing := sorted(entries.keys() - arrays.keys()):
         logger.warning("the file of the model lacks %s; give the element a 'serializer'", ", ".join(missing))

@@ -46,7 +46,7 @@ class RunningScript:
     ) -> None:
         """Start `command`, a file and its arguments, with the `launcher` or else with this Python."""
         self._name = Path(command[0]).name + (f" (client{client + 1})" if clients > 1 else "")
-        self._has_launcher = bool(launcher)
+        self._launcher = launcher
         self._errors: deque[bytes] = deque(maxlen=1000)
         self._children = Children()
         #: held while the connections are in use
@@ -207,7 +207,7 @@ class RunningScript:
     def _close_and_raise_failure(self) -> None:
         """Close the script. Raise RuntimeError with its error output, unless it had ended with the code 0."""
         code = self._child.exit_code
-        has_several_processes = self._has_launcher or self._has_several_ranks()
+        has_several_processes = bool(self._launcher) or self._has_several_ranks()
         lines = b"".join(self._errors).decode(errors="replace").splitlines()
         self.close()
         if code == 0:
@@ -217,6 +217,8 @@ class RunningScript:
         else:
             how = signal_name(code) if code < 0 else f"exit code {code}"
             headline = f"{self._name} has failed with {how}"
+            if self._launcher and not self._replied:
+                headline += f"; the launcher {Path(self._launcher[0]).name} runs it in place of python"
         shown = _until_first_error(lines) if has_several_processes else lines
         error = RuntimeError("\n".join([headline, *shown[-LAST_LINES:]]))
         if len(lines) <= LAST_LINES:

@@ -75,8 +75,8 @@ def carried_out(
                     del running[child]
                     end_processes(launched.pop(child, ()), STOP_TIMEOUT_S)
                     code = 0 if child in verdicts else child.exit_code
-                    if launcher and not code and child not in verdicts and not _wait_for_result(run):
-                        code = 1
+                    if launcher and child not in verdicts:
+                        code = _exit_code_of_launched(run, code)
                     if run.done:
                         run.save_options()
                     if early and run.done:
@@ -106,13 +106,24 @@ def reason(log: Path) -> list[str]:
     return lines[begin:][:LAST_LINES]
 
 
+def _exit_code_of_launched(run: PlannedRun, launcher_code: int) -> int:
+    """Return the exit code of a run whose launcher has ended, and explain a failure in the run's log."""
+    if launcher_code:
+        failure = f"the launcher has ended with the exit code {launcher_code}"
+    elif _wait_for_result(run):
+        return 0
+    else:
+        failure = _NO_RESULT
+    with (run.folder / LOG).open("a", encoding="utf-8") as log:
+        log.write(f"{failure}\n")
+    return launcher_code or 1
+
+
 def _wait_for_result(run: PlannedRun) -> bool:
-    """Wait for the result of a run whose launcher has succeeded. If none appears, log it and return False."""
+    """Wait for the result of a run whose launcher has succeeded. Return False if none appears."""
     end_s = time.monotonic() + RESULT_DELAY_S
     while not run.done:
         if time.monotonic() >= end_s:
-            with (run.folder / LOG).open("a", encoding="utf-8") as log:
-                log.write(f"{_NO_RESULT}\n")
             return False
         time.sleep(JUDGE_S)
         os.listdir(run.folder)  # NFS then forgets that a file was missing
