@@ -224,7 +224,7 @@ def test_the_class_of_a_data_module_is_refused() -> None:
 def test_a_hook_that_needs_a_validation_is_refused_with_its_line() -> None:
     class Reading(mine.Validating):
         def on_train_epoch_end(self) -> None:
-            print(self.trainer.callback_metrics["val/f1"])
+            self.f1 = self.trainer.callback_metrics["val/f1"]
 
     with pytest.raises(ValueError, match=r"clients do not validate.*lightning_checks\.py:\d+"):
         train_in_order(Reading)
