@@ -103,6 +103,8 @@ class Share:
     data: Any = None
     #: the `Datasets` whose items the samples are
     datasets: Any = None
+    #: the number of the client that has the samples, from 0; None for those of all clients
+    client: int | None = None
 
     def __init__(
         self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: BatchTransform
@@ -169,6 +171,8 @@ class Batches(DatasetBatchView):
     """The batches `(x, y)` of a split. `shuffle` and `drop_last` apply only to the training split."""
 
     dataset: Share
+    #: In a script with several ranks: gets the function that draws a pass, and returns this rank's batches.
+    divider: Callable[[Callable[[], Iterator[list[int]]]], Iterator[list[int]]] | None = None
 
     def __init__(self, share: Share, part: str, options: BatchOptions, client: int | None, seed: int) -> None:
         """Set up the batching of the dataset `share`, which belongs to the split `part`.
@@ -184,6 +188,7 @@ class Batches(DatasetBatchView):
             index_sampler=sampler_for(client, seed, shuffle=is_training and options.shuffle),
         )
         self.is_for_training = is_training
+        self.is_for_test = part in ("test", "all")
         self.joins_single = is_training and not options.drop_last
         self.prefetch = options.prefetch
         #: a last batch with fewer samples belongs to the one before it
@@ -231,7 +236,10 @@ class Batches(DatasetBatchView):
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
         share = self.dataset
-        batches = self._index_batches()
+        if self.divider is None:
+            batches = self._index_batches()
+        else:
+            batches = self.divider(self._index_batches)
         if self.prefetch:
             read = _prefetch(self.__read, batches, self.prefetch)
         else:

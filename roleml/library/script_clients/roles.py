@@ -12,10 +12,10 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Message
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.federated.schedules import Schedule
 from roleml.library.models.bases import Kind
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, mode_of, summary, worst_clients
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.schedules import Schedule
 from roleml.library.script_clients.process import Script
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.shared.deadline import Deadline
@@ -75,7 +75,8 @@ class Weights:
         return {"params": self.params, "kinds": self.kinds}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        self.params, self.kinds = state_dict["params"], state_dict["kinds"]
+        self.params = state_dict["params"]
+        self.kinds = state_dict["kinds"]
 
     def unwrapped(self) -> Mapping[str, Any]:
         """Return the arrays."""
@@ -88,6 +89,8 @@ class ScriptCoordinator(FLCoordinator):
     The metrics of the scripts' answers are logged as `clients.loss` and so on.
     """
 
+    reads_round = True
+
     model: Element[Any] = Element(object, default_constructor=Weights)
 
     def _run(self, rounds: int, clients: Schedule) -> dict[str, Any] | None:
@@ -96,7 +99,8 @@ class ScriptCoordinator(FLCoordinator):
             self._clients.wait_for(1, self.logger)
             first = self._fetch_first_weights()
             if first is not None:
-                model.params, model.kinds = model.params or first["params"], first["kinds"]
+                model.params = model.params or first["params"]
+                model.kinds = first["kinds"]
         result = super()._run(rounds, clients)
         message = Message({}, {"update": self._merging.sent(model.get_params())})
         with self._clients.pinging():  # no deadline, since the rest of a script may take any time

@@ -1,0 +1,43 @@
+"""The rules by which the option `lr` applies to the optimisers of users. They need no framework."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.core.logs import warn_once
+
+logger = logging.getLogger("roleml.models")
+
+#: The training option with the `lr` that the optimiser was built with.
+BASE_LR = "base_lr"
+
+
+def takes_named_parameters(optimizer: Any) -> bool:
+    """Return True if `optimizer` is a function or class whose first parameter is `named_parameters`."""
+    if not callable(optimizer):
+        return False
+    return next(iter(inspect.signature(optimizer).parameters), None) == "named_parameters"
+
+
+def options_for_group(options: Mapping[str, Any], group_lr: Any) -> Mapping[str, Any]:
+    """Return an epoch's options for a parameter group whose own learning rate is `group_lr`.
+
+    With `BASE_LR`, the option `lr` is scaled so that the groups keep the ratios of their rates.
+    """
+    if BASE_LR not in options or "lr" not in options:
+        return options
+    return {**options, "lr": options["lr"] * (group_lr / options[BASE_LR])}
+
+
+def warn_of_high_rate(lr: float, optimizer: Any, own_rate: float) -> None:
+    """Warn if `lr` replaces a much lower rate of a model's own optimiser, and so may be meant for SGD."""
+    name = type(optimizer).__name__
+    if name != "SGD" and 0 < 10 * own_rate < lr:
+        warn_once(
+            logger,
+            f"'lr' raises the rate of the model's own {name} from {own_rate:.3g} to {lr:.3g}; if that rate "
+            "is meant for SGD, add 'optimizer: sgd'",
+        )

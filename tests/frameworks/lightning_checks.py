@@ -1,0 +1,239 @@
+"""Lightning modules against Lightning's own `Trainer`. `test_frameworks.py` runs this file."""
+
+from __future__ import annotations
+
+import warnings
+from typing import Any
+
+import lightning
+import numpy as np
+import pytest
+import torch
+from torch.utils.data import DataLoader, TensorDataset
+
+from roleml import federated
+from roleml.library.models.lightning import LightningModel
+from roleml.library.models.torch.wrapped import ModuleModel
+from tests.frameworks import lightning_models as mine
+from tests.frameworks.samples import (
+    CLIENTS,
+    EQUIVALENT,
+    LEARNING,
+    SHARES,
+    accuracy_with,
+    points,
+    train_in_order,
+)
+
+
+def loader(data: Any) -> DataLoader[Any]:
+    return DataLoader(TensorDataset(*map(torch.as_tensor, data)), batch_size=8)
+
+
+def fit(module: Any, data: Any, epochs: int) -> Any:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # advice on the loader
+        lightning.Trainer(max_epochs=epochs, accelerator="cpu", barebones=True).fit(module, loader(data))
+    return module
+
+
+def assert_same(first: Any, second: Any, tolerance: float = 1e-5) -> None:
+    weights = [[each for each in net.state_dict().values() if each.ndim] for net in (first, second)]
+    torch.testing.assert_close(*weights, atol=tolerance, rtol=0)
+
+
+@pytest.mark.parametrize(
+    "cls", [mine.Classifier, mine.OneCycle, mine.TwoOptimizers, mine.WithHooks, mine.WithoutForward]
+)
+def test_one_client_ends_with_the_weights_of_its_own_fit(cls: Any) -> None:
+    module = cls()
+    run = train_in_order(module, CLIENTS[:1], epochs=2, test=points(20))
+    assert_same(run.model, fit(module, CLIENTS[0], epochs=6))
+
+
+def test_several_clients_equal_a_loop_that_averages() -> None:
+    modules = [mine.Classifier(), mine.Classifier()]
+    configured = [module.configure_optimizers() for module in modules]
+    for epoch in range(3):
+        for module, ([adam], [scheduler]), data in zip(modules, configured, CLIENTS, strict=True):
+            for step, (x, y) in enumerate(loader(data), start=epoch * len(loader(data))):
+                adam.zero_grad()
+                torch.nn.CrossEntropyLoss(label_smoothing=1 / (2 + epoch + step))(module(x), y).backward()
+                adam.step()
+            scheduler.step()
+        first, second = (module.state_dict() for module in modules)
+        mean = {name: SHARES[0] * first[name] + SHARES[1] * second[name] for name in first}
+        for module in modules:
+            module.load_state_dict(mean)
+    assert_same(train_in_order(mine.Classifier).model, modules[0])
+
+
+def test_labels_keep_the_type_that_the_step_needs() -> None:
+    x, y = CLIENTS[0]
+    data = x, (y == 0).astype(np.float32)
+    assert_same(train_in_order(mine.Binary, [data], test=data).model, fit(mine.Binary(), data, epochs=3))
+
+
+def test_labels_keep_their_shape_and_their_sign() -> None:
+    x = CLIENTS[0][0]
+    for labels in (3 * x[:, :1] + 1, np.sign(x[:, :1])):
+        run = train_in_order(mine.Regressor, [(x, labels)], test=(x, labels))
+        assert_same(run.model, fit(mine.Regressor(), (x, labels), epochs=3))
+        assert len(run.predict(x)) == len(x)
+
+
+def test_a_resumed_run_is_the_same_run() -> None:
+    train_in_order(mine.Classifier, rounds=1, checkpoint="state")
+    resumed = train_in_order(mine.Classifier, checkpoint="state", resume=True)
+    assert_same(resumed.model, train_in_order(mine.Classifier).model, 0)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"algorithm": name} for name in ("fedprox", "scaffold", "ditto")]
+    + [{"optimizer": "adam"}, {"lr": 0.2}, {"lr": [0.2, 0.1, 0.01]}],
+    ids=str,
+)
+def test_an_option_acts_on_the_steps_as_on_a_plain_module(
+    options: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    assert_same(
+        train_in_order(mine.Usual, **options).model, train_in_order(mine.Usual().net, **options).model
+    )
+    assert "training_step" not in caplog.text
+
+
+def test_a_rate_replaces_the_schedulers() -> None:
+    without_scheduler = train_in_order(mine.Classifier, optimizer="adam", lr=0.01)
+    assert_same(train_in_order(mine.Classifier, lr=0.01).model, without_scheduler.model, 0)
+
+
+@pytest.mark.parametrize("options", [{"algorithm": "fednova"}, {"loss": "cross-entropy"}], ids=str)
+def test_a_plain_training_has_a_warning(options: dict[str, Any], caplog: pytest.LogCaptureFixture) -> None:
+    module = mine.Classifier()
+    assert_same(train_in_order(module, **options).model, train_in_order(module.net, **options).model)
+    assert "without its training_step" in caplog.text
+
+
+def test_noise_for_records_runs_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    module = mine.Usual()
+    module.net = torch.nn.Linear(4, 3)
+    assert train_in_order(module, of="records", epsilon=8, shuffle=None, rounds=1).result["epsilon"] <= 8
+    assert "because of 'of: records'" in caplog.text
+
+
+def test_a_metric_of_steps_is_the_mean_over_the_samples() -> None:
+    x, y = points(12)
+    model = LightningModel(module=mine.Classifier, shape=[4], outputs=3)
+    assert model.train([(x[:9], y[:9]), (x[9:], y[9:])])["input"] == pytest.approx(x.mean(), abs=1e-6)
+
+
+class Points(lightning.LightningDataModule):
+    def setup(self, stage: str) -> None:
+        self.parts = [points(32, 1), points(20, 3), points(20, 4)]
+
+    def train_dataloader(self) -> Any:
+        return loader(self.parts[0])
+
+    def val_dataloader(self) -> Any:
+        return loader(self.parts[1])
+
+    def test_dataloader(self) -> Any:
+        return [loader(self.parts[2])]
+
+    def predict_dataloader(self) -> Any:
+        return loader(points(5))
+
+
+def test_a_data_module_gives_the_parts_and_the_steps_give_the_metrics() -> None:
+    run = federated.train(mine.Validating, Points(), clients=1, rounds=1, shuffle=False)
+    assert_same(run.model, fit(mine.Classifier(), points(32, 1), epochs=1))
+    x, y = map(torch.as_tensor, points(20, 3))
+    assert run.metrics[0]["val_loss"] == pytest.approx(torch.nn.MultiMarginLoss()(run.model(x), y).item())
+    x, y = points(20, 4)
+    assert run.result["test_input"] == pytest.approx(x.mean(), abs=1e-6)
+    assert run.result["test_accuracy"] == np.mean(run.predict(x) == y)
+    assert run.predict(Points()) == run.predict(points(5)[0])
+    assert federated.train(mine.Classifier, [Points(), Points()], rounds=1).data.size("train") == 64
+
+
+def test_an_autoencoder_has_its_own_loss_and_no_accuracy() -> None:
+    x, y = points(20)
+    run = train_in_order(mine.Autoencoder, validation=points(20, 5), test=(x, y))
+    assert run.result["test_loss"] == pytest.approx(np.mean((np.array(run.predict(x)) - x) ** 2))
+    assert "test_accuracy" not in run.result
+
+
+def test_a_stored_model_predicts_is_tested_and_trains_further() -> None:
+    x, y = points(50, 7)
+    run = train_in_order(mine.Classifier)
+    predicted = run.model(torch.as_tensor(x)).argmax(dim=1).tolist()
+    assert federated.load(run.folder, model=mine.Classifier).predict(x) == predicted
+    assert federated.evaluate(run, (x, y)).result["test_accuracy"] == pytest.approx(np.mean(predicted == y))
+    further = train_in_order(mine.Classifier, CLIENTS[:1], start_from=run)
+    assert_same(further.model, fit(run.model.train(), CLIENTS[0], epochs=3))
+
+
+@pytest.mark.parametrize(("options", "tolerance"), EQUIVALENT, ids=str)
+def test_an_option_keeps_the_weights(options: dict[str, Any], tolerance: float) -> None:
+    data = [points(32, 1), points(32, 2)]
+    module = mine.Classifier()
+    assert_same(train_in_order(module, data, **options).model, train_in_order(module, data).model, tolerance)
+
+
+@pytest.mark.parametrize("options", LEARNING, ids=str)
+def test_the_model_learns(options: dict[str, Any]) -> None:
+    assert accuracy_with(mine.Classifier, options) > 0.6
+
+
+def test_with_noise_batch_normalisation_is_fixed_as_in_a_plain_module() -> None:
+    model = LightningModel(module=mine.Usual, shape=[4], outputs=3)
+    plain = ModuleModel(module=mine.Usual, shape=[4], outputs=3)
+    for each in (model, plain):
+        with each.fixed_statistics():
+            each.train([points(8)])
+    assert not model.get_params()["net.1.running_mean"].any()
+    assert_same(model.module, plain.module)
+
+
+@pytest.mark.parametrize(("lr", "warns"), [(0.1, False), (0.6, True)])
+def test_a_rate_that_suits_only_sgd_has_a_warning(
+    lr: float, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    LightningModel(module=mine.Classifier, shape=[4], outputs=3, lr=lr).try_steps(points(8))
+    assert ("own Adam from 0.05" in caplog.text) == warns
+
+
+def test_a_rate_keeps_the_ratios_of_the_layers() -> None:
+    run = train_in_order(mine.SlowBody, CLIENTS[:1], lr=0.3)
+    assert_same(run.model, fit(mine.SlowBody(0.3), CLIENTS[0], epochs=3))
+
+
+def test_a_cycle_that_ends_before_the_run_has_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    model = LightningModel(module=mine.OneCycle, shape=[4], outputs=3, max_epochs=1)
+    for has_ended in (False, True):
+        model.train([points(8)] * 4)
+        assert ("OneCycleLR has ended" in caplog.text) == has_ended
+
+
+def test_the_class_of_a_data_module_is_refused() -> None:
+    with pytest.raises(ValueError, match=r"such as Points\(\)"):
+        federated.train(mine.Classifier, Points, clients=2)
+
+
+def test_a_hook_that_needs_a_validation_is_refused_with_its_line() -> None:
+    class Reading(mine.Validating):
+        def on_train_epoch_end(self) -> None:
+            self.f1 = self.trainer.callback_metrics["val/f1"]
+
+    with pytest.raises(ValueError, match=r"clients do not validate.*lightning_checks\.py:\d+"):
+        train_in_order(Reading)
+
+
+def test_an_unused_predict_step_has_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    class Predicting(mine.Usual):
+        def predict_step(self, batch: Any) -> Any:
+            return self(batch[0]).topk(2)
+
+    train_in_order(Predicting, CLIENTS[:1], rounds=1)
+    assert "for its predict_step" in caplog.text

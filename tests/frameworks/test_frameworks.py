@@ -1,0 +1,39 @@
+"""Lightning, Keras and Flax. Each has its own process, since Keras chooses its backend once, on import.
+
+To work on the checks, name their file: KERAS_BACKEND=jax pytest tests/frameworks/keras_checks.py
+CI runs a sample of them. With ROLEML_ALL_TASKS=1, all checks run, with all options of `samples.py`.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.programs import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.extra]
+
+FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
+#: the checks that CI runs on each backend, as pytest's option `-k`
+SAMPLES = {
+    "torch": (
+        "(own_fit and not (OneCycle or WithoutForward)) or averages or without_a_seed or with_noise "
+        "or refused or data_module or fedprox or a_rate_keeps or bytecode or began_as or old_site"
+    ),
+    "jax": "own_fit or flax",
+}
+
+
+@pytest.mark.parametrize("backend", FILES)
+def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tmp"]
+    command += [f"tests/frameworks/{name}_checks.py" for name in FILES[backend]]
+    if not os.environ.get("ROLEML_ALL_TASKS"):
+        command += ["-k", SAMPLES[backend]]
+    environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(tmp_path)}
+    result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
