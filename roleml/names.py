@@ -38,6 +38,8 @@ SHORT_NAMES: dict[str, str] = {
     "trees": "roleml.library.trees.forest.Forest",
     "lenet5": "roleml.library.models.zoo.lenet_5.LeNet5Model",
     "torch-module": "roleml.library.models.torch.wrapped.ModuleModel",
+    "lightning-module": "roleml.library.models.lightning.LightningModel",
+    "keras-model": "roleml.library.models.keras.KerasModel",
     "pretrained": "roleml.library.models.torch.pretrained.PretrainedModel",
     "estimator": "roleml.library.models.estimators.EstimatorModel",
     "safetensors": "roleml.library.models.saving.write_safetensors",
@@ -65,6 +67,8 @@ STORED_PATHS: dict[str, str] = {
     "roleml.library.analytics": "roleml.library.tables",
     "roleml.library.peers.meeting.Arrival": "roleml.library.roles.peers.meeting.Arrival",
     "roleml.library.peers.meeting.Outcome": "roleml.library.roles.peers.meeting.Outcome",
+    "roleml.library.rounds.current_client.Client": "roleml.library.scripts.loop.Client",
+    "roleml.library.rounds.schedules": "roleml.library.federated.schedules",
     "roleml.library.script_clients": "roleml.library.scripts",
 }
 

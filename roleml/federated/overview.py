@@ -22,6 +22,7 @@ from roleml.experiments.short_form.architecture import clients_of
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_findings
+from roleml.experiments.short_form.schedules import describe_schedule
 from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
@@ -34,6 +35,7 @@ from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
+from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
@@ -148,7 +150,7 @@ class Overview:
         scales = getattr(self.model, "scales_target", None)
         if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
             return
-        if self.plan.is_raw:
+        if self.plan.is_raw or self._model.element.get("class") == LIGHTNING:
             return
         arguments = self._model.element.get("constructor_args", {})
         if scales and self.plan.earlier is None:
@@ -228,8 +230,12 @@ class Overview:
             text += ", each with all clients"
         else:
             text += f", each with {100 * (per_round or 0):g}% of the clients"
-        if not options.script:
+        if isinstance(self.plan.epochs, list):
+            text += f" for {describe_schedule(self.plan.epochs)} epochs"
+        elif not options.script:
             text += f" for {counted(options.epochs, 'epoch')}"
+        if self.plan.rates:
+            text += f"; lr from {describe_schedule(self.plan.rates)}"
         for name in ("merger", "enough", "at_least", "deadline_s", "max_seconds"):
             if getattr(options, name) is not None:
                 text += f"; {name} {format_setting(getattr(options, name))}"
@@ -252,7 +258,7 @@ class Overview:
         """
         trial = trial_findings(self._model.element)
         options = self.plan.options
-        if trial.get("one_class"):
+        if trial.get("one_class") or getattr(self.model, "predicts_one_class", False):
             yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
             return
         if self._has_one_hot_labels():
@@ -307,10 +313,15 @@ class Overview:
             yield f"trained by {_display_name(options.fit)}"
         if options.evaluate:
             yield f"tested by {_display_name(options.evaluate)}"
+        batches = f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
+        if self._model.element.get("class") in (LIGHTNING, KERAS):
+            yield from (self.model.describe_training(), batches)
+            return
         optimizer: Any = getattr(self.model, "optimizer", None)
         if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
-            yield f"{type(optimizer).__name__} with lr {optimizer.defaults.get('lr')}"
-        yield f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
+            rate = "a schedule" if self.plan.rates else f"lr {optimizer.defaults.get('lr')}"
+            yield f"{type(optimizer).__name__} with {rate}"
+        yield batches
         loss = getattr(self.model, "criterion", None)
         if loss is not None and "failure" not in trial_findings(self._model.element):
             yield getattr(loss, "__name__", type(loss).__name__)

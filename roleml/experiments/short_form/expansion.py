@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -43,6 +44,7 @@ from roleml.experiments.short_form.methods import (
 from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.schedules import rate_schedules
 from roleml.experiments.short_form.testing import compile_test, with_stored_preprocessing
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.architectures import ClientNames, Setup
@@ -59,6 +61,7 @@ from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition, importing_from
+from roleml.shared.launchers import launcher_command
 from roleml.shared.system_errors import is_disk_full
 
 if TYPE_CHECKING:
@@ -293,10 +296,14 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
         "dataset_validation": pooled_data.get("dataset_validation"),
         "dataset": pooled_data.get("dataset_test"),
     }
+    schedules = None
+    if plan.rates and model is not None:
+        schedules = rate_schedules(plan.rates, model)
     other_options: Config = {
         "clients": None,
-        "epochs": options.epochs,
-        "baselines": _baseline_options(plan, clients),
+        "epochs": plan.epochs,
+        "schedules": schedules,
+        "baselines": _baseline_options(plan, clients, schedules),
     }
     other_options |= participation_options(plan, architecture, steps)
 
@@ -332,7 +339,7 @@ def _refuse_unused_training_options(plan: Plan) -> None:
     if plan.options.script:
         plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
     else:
-        plan.refuse({"script_args"}, "without 'script'")
+        plan.refuse({"script_args", "launcher"}, "without 'script'")
     if plan.options.fit and not takes_optimizer(plan):
         plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
 
@@ -374,7 +381,7 @@ def _dataset_configs(plan: Plan, *, of_clients: bool) -> Config:
     return datasets
 
 
-def _baseline_options(plan: Plan, clients: ClientNames) -> Config | None:
+def _baseline_options(plan: Plan, clients: ClientNames, schedules: Config | None) -> Config | None:
     """Return the coordinator's options for the local-only and pooled baselines, or None if they are off.
 
     Raises:
@@ -394,7 +401,7 @@ def _baseline_options(plan: Plan, clients: ClientNames) -> Config | None:
     if plan.options.script or not plan.has("test"):
         raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
     names = dict(zip(clients.actors or (), clients.names or (), strict=True))
-    baselines: Config = {"epochs": plan.options.epochs}
+    baselines: Config = {"epochs": plan.epochs, "schedules": schedules}
     if any(actor != name for actor, name in names.items()):
         baselines["names"] = names
     return without_empty(baselines)
@@ -416,6 +423,10 @@ def _script_role(plan: Plan) -> Config:
         if not os.path.isfile(arguments["script"]):
             raise option_error("script", f"is {options.script}, and there is no such file", FileNotFoundError)
         arguments |= {**plan.share, "clients": plan.clients}
+        if options.launcher is not None:
+            command = launcher_command(options.launcher, folder=plan.folder)
+            is_path = os.sep in shlex.split(options.launcher)[0]  # actors may work in another folder
+            arguments["launcher"] = shlex.join(command) if is_path else options.launcher
     if options.data is not None:
         arguments["data"] = plan.reading
     return {

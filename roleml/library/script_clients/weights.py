@@ -38,6 +38,10 @@ class ArrayWeights:
         """Return batches of arrays in the form that the model reads."""
         return batches
 
+    def may_share_gradients(self) -> bool:
+        """Return False if the ranks of the script cannot be training this model together."""
+        return True
+
     def training(self) -> AbstractContextManager[None]:
         """Return the context in which the script trains the model."""
         return nullcontext()
@@ -54,20 +58,46 @@ class _ModuleWeights(ArrayWeights):
         from roleml.library.models.torch.entry_kinds import module_kinds
 
         kinds = module_kinds(self.model)
-        return {name: kinds[name] for name in self._tensors()}
+        return {sent: kinds[own] for sent, own in self._own_names().items()}
 
     def batches(self, batches: Any) -> Any:
         from roleml.library.models.torch.wrapped import TensorBatches
 
         return TensorBatches(batches)
 
+    def may_share_gradients(self) -> bool:
+        from torch import distributed
+
+        return bool(distributed.is_available() and distributed.is_initialized())
+
     def read(self) -> dict[str, Any]:
-        return {name: as_array(value) for name, value in self._tensors().items()}
+        tensors = self._tensors()
+        return {sent: as_array(tensors[own]) for sent, own in self._own_names().items()}
 
     def load(self, arrays: Mapping[str, Any]) -> None:
         import torch
 
-        self.model.load_state_dict({name: torch.tensor(each) for name, each in arrays.items()}, strict=False)
+        own_names = self._own_names()
+        state = {own_names.get(name, name): torch.tensor(each) for name, each in arrays.items()}
+        self.model.load_state_dict(state, strict=False)
+
+    def _own_names(self) -> dict[str, str]:
+        """Map the names that travel to those in the state dict, where a DDP wrapper adds `module.`."""
+        from torch.nn.parallel import DistributedDataParallel
+
+        prefixes = [
+            f"{path}.".lstrip(".")
+            for path, module in self.model.named_modules()
+            if isinstance(module, DistributedDataParallel)
+        ]
+        names = {}
+        for own in self._tensors():
+            sent = own
+            for prefix in prefixes:
+                if own.startswith(f"{prefix}module."):
+                    sent = prefix + own.removeprefix(f"{prefix}module.")
+            names[sent] = own
+        return names
 
     def _tensors(self) -> dict[str, Any]:
         """Return the entries that travel. The frozen weights below adapters are the same everywhere."""
@@ -93,7 +123,8 @@ class _EstimatorWeights(ArrayWeights):
         return any_classes(self.model)
 
     def forget(self) -> None:
-        draw, arrays = np.random.default_rng(0), self.read()
+        draw = np.random.default_rng(0)
+        arrays = self.read()
         for name in sorted(arrays.keys() - {CLASSES}):
             shape = arrays[name].shape
             limit = np.sqrt(6 / sum(shape)) if name.startswith("coefs_") else 0.0  # as in scikit-learn
