@@ -83,11 +83,13 @@ def test_classes_have_their_names_also_in_a_run_without_stored_notes():
     assert expected in section(run.folder, "classes")
 
 
-def test_the_worst_client_is_named_as_the_data_name_it():
+def test_the_worst_client_is_named_as_the_data_name_it(capsys):
     run = federated.train("mlp", "visits.csv", by="clinic", rounds=4, epochs=3, quiet=True)
     accuracies = [run.model.test(run.data.batches("test", client=name))["accuracy"] for name in CLINICS]
     worst = CLINICS[np.argmin(accuracies)]
     assert f"worst {min(accuracies):.3f} ({worst})" in str(run)
+    assert main("train visits.csv --model mlp --by clinic --rounds 4 --epochs 3".split()) == 0
+    assert f"worst {min(accuracies):.3f} ({worst})" in capsys.readouterr().out
     assert f"worst of 3: {min(accuracies):.4g} ({worst})" in section(run.folder, "summary")
     for part in ("curves", "architecture"):
         assert "west <b>" in section(run.folder, part)
@@ -169,3 +171,10 @@ def test_a_report_says_which_of_its_files_it_cannot_read_and_still_has_the_score
     write(folder)
     for expected in ("notes.json is damaged", "account.json is damaged", "test_accuracy"):
         assert expected in section(folder, "summary")
+
+
+def test_warnings_about_devices_have_the_names_of_clients(caplog):
+    devices = {"norht": {"latency_ms": 1}, "east": {"seconds": {"trian": 3}}}
+    federated.train("mlp", "visits.csv", by="clinic", rounds=1, devices=devices, quiet=True)
+    assert "the nearest is north" in caplog.text
+    assert "'seconds' of 'east' slowed nothing" in caplog.text
