@@ -99,7 +99,7 @@ def write_sample_data(folder: Path) -> None:
 
 def write_named_blocks(folder: Path, page: Path) -> None:
     for block in code_blocks(page, "(?:python|yaml|yml)"):
-        if named := re.match(r"# (\w+\.(?:py|yaml))\n", block):
+        if named := re.match(r"# ([\w-]+\.(?:py|yaml))\n", block):
             (folder / named[1]).write_text(block, encoding="utf-8")
 
 
