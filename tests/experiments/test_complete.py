@@ -346,7 +346,8 @@ def test_seconds_for_a_channel_that_is_never_called_are_a_warning(app: Applicati
     devices = {"client.*": {"seconds": {"fit": 9, "train": 0.001}}, "server": {"seconds": {"work": 0.001}}}
     assert run(app.write(commands=WORK, devices=devices), workers=workers).warnings == [
         "devices: 'seconds' of 'client.*' slowed nothing for 'fit', which these actors never handled; "
-        "they handled train"
+        "they handled train. "
+        "Measurements, such as tests, take no simulated time"
     ]
 
 

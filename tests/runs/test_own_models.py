@@ -72,6 +72,11 @@ def test_named_metrics_and_runs_with_one_model_get_no_further_column(trained):
     assert "model" not in str(runs.compare(trained["hierarchy"], trained["server"]))
 
 
+def test_with_a_server_the_own_models_are_the_common_one(trained):
+    (row,) = runs.compare(trained["server"], metrics="test_own_accuracy").rows()
+    assert row["test_own_accuracy"] == trained["server"].result["test_accuracy"]
+
+
 def test_personal_models_are_own_models(trained, tmp_path):
     from torch import nn
 

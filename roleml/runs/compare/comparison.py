@@ -245,7 +245,7 @@ def compare(
     if not runs and left_out:
         raise CommandError("\n  ".join(["none of these runs is complete:", *left_out]))
     has_own_models = any(map(keeps_own_models, runs))
-    if has_own_models:
+    if has_own_models or any(map(names_model, [*(metrics or ()), str(target)])):
         runs = with_scores_by_model(runs)
     runs, renamed = _alias_client_metrics(runs)
     groups, setting_names, hidden_settings = _group_runs(runs, labels)
