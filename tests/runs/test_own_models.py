@@ -45,6 +45,7 @@ def test_the_first_column_has_the_models_that_the_clients_hold(trained):
         mean = run.model.test(run.data.batches("test"))["accuracy"]
         own = mean if name == "server" else own_accuracy(run, "test")
         assert row["test_own_accuracy"] == pytest.approx(own)
+        assert f" {own:.3f} " in str(table)
         assert row["test_mean_model_accuracy"] == pytest.approx(mean)
         assert row["test_accuracy"] == run.result["test_accuracy"]
         assert list(row)[2] == "test_accuracy"

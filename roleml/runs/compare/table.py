@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, cost_to_target
+from roleml.runs.compare.own_models import names_model
 from roleml.runs.compare.recorded_run import is_test
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable, write_rows
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 
 _MOST_DECIMALS = 6
+#: The scores of own models and of their mean are rounded as in a run's summary.
+_DECIMALS_OF_OWN_MODELS = 3
 #: Other numbers are written with an exponent.
 _SMALLEST = 1e-4
 _LARGEST = 1e9
@@ -367,6 +370,8 @@ def _mean_column(
     `counts` has the number of runs behind each value. If that is not the whole group, the cell adds "(n=2)".
     """
     decimals = _decimal_places([value for value in values if value is not None])
+    if names_model(name):
+        decimals = min(decimals, _DECIMALS_OF_OWN_MODELS)
     exact = _csv_columns(name, values)
     cells = []
     for value, group, count in zip(values, groups, counts, strict=True):
