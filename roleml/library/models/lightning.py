@@ -19,8 +19,8 @@ from torch.optim import Optimizer
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
-from roleml.library.data.counting import samples_in
 from roleml.library.models.arrays import leaves
+from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
 from roleml.library.models.optimizers import BASE_LR, options_for_group, warn_of_high_rate

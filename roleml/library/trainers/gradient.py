@@ -12,9 +12,9 @@ from roleml.core.role.elements import Element
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Stateful
 from roleml.library.data.bases import IterableDataset
-from roleml.library.data.counting import samples_in
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
+from roleml.library.models.batch_size import samples_in
 from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.shared.training_time import pace_training, training_pace
