@@ -41,13 +41,12 @@ from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
 from roleml.library.rounds.scores import Tally
 from roleml.library.updates.pipeline import read_steps
-from roleml.runs.baselines import baselines_in
 from roleml.runs.compare.differences import format_setting
 from roleml.runs.contributions import describe_imbalance
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
-from roleml.runs.score_lines import baseline_of_data, format_number, format_scores
+from roleml.runs.score_lines import alone_or_together_lines, baseline_of_data, format_number, format_scores
 from roleml.runs.worst_clients import WorstClients
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
@@ -369,10 +368,7 @@ class Overview:
             yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
         yield from self._client_spread_lines(result, data, worst_clients)
         yield from self._participation_lines(outcome, result)
-        baselines = baselines_in(result)
-        if baselines:
-            yield "or alone?", baselines.verdict
-            yield from (("", line) for line in baselines.lines())
+        yield from alone_or_together_lines(result)
         if "epsilon" in result:
             text = f"epsilon {result['epsilon']:.3g} is spent"
             if MODEL_EPSILON in result and outcome.run is not None:

@@ -16,23 +16,19 @@ from roleml.federated.overview import (
 from roleml.hub.at_user.downloads import result_warnings, stored_outcome
 from roleml.hub.site_rules.rules import ANY
 from roleml.library.rounds.metrics import CLIENTS, plain_name
-from roleml.runs.baselines import baselines_in
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.run import Run
-from roleml.runs.score_lines import baseline_of_sites, format_with_intervals, lines_of_test
+from roleml.runs.score_lines import (
+    MEASURED_ON_SITES,
+    alone_or_together_lines,
+    baseline_of_sites,
+    format_with_intervals,
+    lines_of_test,
+    main_prefix_on_sites,
+)
 from roleml.shared.collections.nested import value_at
-
-#: the prefixes of the scores that a summary may begin with, the most telling first
-_MEASURED_ON = {
-    f"{CLIENTS}test_": "on the sites' test parts",
-    "test_": "on the sites' test parts",
-    f"{CLIENTS}val_": "on the sites' validation parts",
-    "val_": "on the sites' validation parts",
-    CLIENTS: "as the sites have reported",
-    "": "as the sites have reported",
-}
 
 
 def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
@@ -63,12 +59,12 @@ def _training_lines(run: Run, result: Mapping[str, Any], worst_clients: Mapping[
     chosen = "the last model"
     if isinstance(result.get("round"), int):
         chosen = f"the model of round {result['round'] + 1}"
-    prefix = next((prefix for prefix in _MEASURED_ON if format_with_intervals(result, prefix)), None)
+    prefix = main_prefix_on_sites(result)
     if prefix is None:
         yield "result", f"not tested, with {chosen}"
     else:
         scores = format_with_intervals(result, prefix, shown_prefix=prefix.removeprefix(CLIENTS))
-        yield "result", f"{scores} {_MEASURED_ON[prefix]}, with {chosen}"
+        yield "result", f"{scores} {MEASURED_ON_SITES[prefix]}, with {chosen}"
         yield from baseline_of_sites(result, RunNotes.read(run.folder).classes)
     yield from own_model_lines(result, worst_clients)
     with_spread = metrics_with_spread(result, CLIENTS)
@@ -76,10 +72,7 @@ def _training_lines(run: Run, result: Mapping[str, Any], worst_clients: Mapping[
         metric = min(with_spread, key=lambda name: (plain_name(name) != "accuracy", name))
         spread = format_spread(result, metric, worst_clients)
         yield "clients", f"{plain_name(metric)} on their own data: {spread}"
-    baselines = baselines_in(result)
-    if baselines:
-        yield "or alone?", baselines.verdict
-        yield from (("", line) for line in baselines.lines())
+    yield from alone_or_together_lines(result)
     if "epsilon" in result:
         text = f"epsilon {result['epsilon']:.3g} is spent"
         if value_at(run.details, OPTIONS, "start_from"):

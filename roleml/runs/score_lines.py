@@ -10,6 +10,7 @@ from roleml.library.data.baseline import baseline_of, rare_shares
 from roleml.library.data.data import Data
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN
 from roleml.library.testing.sums import one_against_rest
+from roleml.runs.baselines import baselines_in
 from roleml.runs.notes import Line
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.shared.intervals import ENDS
@@ -17,6 +18,15 @@ from roleml.shared.units import counted
 
 #: the number of clients that get a line of their own
 _MOST_CLIENTS = 10
+#: the prefixes of the scores that a summary may begin with, the most telling first
+MEASURED_ON_SITES = {
+    f"{CLIENTS}test_": "on the sites' test parts",
+    "test_": "on the sites' test parts",
+    f"{CLIENTS}val_": "on the sites' validation parts",
+    "val_": "on the sites' validation parts",
+    CLIENTS: "as the sites have reported",
+    "": "as the sites have reported",
+}
 
 
 def format_scores(metrics: Mapping[str, Any], prefix: str) -> str:
@@ -85,10 +95,22 @@ def baseline_of_data(data: Data, split: str) -> Iterator[Line]:
 
 def baseline_of_sites(result: Mapping[str, Any], classes: Sequence[str]) -> Iterator[Line]:
     """Yield the `baseline_lines` for the most telling scores in the result of a run on real sites."""
-    for prefix in (f"{CLIENTS}test_", "test_", f"{CLIENTS}val_", "val_", CLIENTS, ""):
-        if format_scores(result, prefix):
-            yield from baseline_lines(result, prefix, result.get("classes") or classes)
-            return
+    prefix = main_prefix_on_sites(result)
+    if prefix is not None:
+        yield from baseline_lines(result, prefix, result.get("classes") or classes)
+
+
+def main_prefix_on_sites(result: Mapping[str, Any]) -> str | None:
+    """Return the first prefix in `MEASURED_ON_SITES` for which a result has scores, or else None."""
+    return next((prefix for prefix in MEASURED_ON_SITES if format_scores(result, prefix)), None)
+
+
+def alone_or_together_lines(result: Mapping[str, Any]) -> Iterator[Line]:
+    """Yield the verdict and the table of a run with the option `baselines`."""
+    baselines = baselines_in(result)
+    if baselines:
+        yield "or alone?", baselines.verdict
+        yield from (("", line) for line in baselines.lines())
 
 
 def baseline_lines(result: Mapping[str, Any], prefix: str, classes: Sequence[str]) -> Iterator[Line]:
