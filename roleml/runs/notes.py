@@ -1,4 +1,4 @@
-"""What a reader of a run's scores must know: its notes and warnings, and the user's names for its parts."""
+"""A run's notes and warnings, and the user's names for its classes and clients."""
 
 from __future__ import annotations
 

@@ -55,17 +55,20 @@ class Use:
         other_sites = "the hub has not named them"
         if self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
+        rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
+        columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
+        epsilon = "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
         return [
             ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
             ("model", self.model),
-            ("rounds", f"{self.rounds} {HUBS_WORD}" if self.rounds else ""),
+            ("rounds", rounds),
             ("other sites", other_sites),
             ("roles", ", ".join(self.roles)),
             ("code", code),
             ("digest", self.code_digest),
             ("data", ", ".join(self.data) or "none"),
             ("reader", self.reader),
-            ("columns", "all that the rules allow" if self.columns is None else ", ".join(self.columns)),
+            ("columns", columns),
             ("protection", "; ".join(self.protection) or "none"),
-            ("epsilon", "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"),
+            ("epsilon", epsilon),
         ]

@@ -153,11 +153,13 @@ def line_table(lines: Sequence[Line]) -> list[str]:
 
 def run_figures(run: SiteRun) -> list[str]:
     """Return the start, the end, the bytes and the spent epsilon. Each may be empty."""
+    sent = size(run.nbytes) if run.began else ""
+    spent = "" if run.epsilon is None else f"{run.epsilon:.3g}"
     return [
         _format_time(run.began or run.asked),
         _format_time(run.began and run.ended),
-        size(run.nbytes) if run.began else "",
-        "" if run.epsilon is None else f"{run.epsilon:.3g}",
+        sent,
+        spent,
     ]
 
 

@@ -53,7 +53,7 @@ class CallLog:
         self._cuts: set[bool] = set()
 
     def admit(self, callee: str, *, in_round: bool, has_decided: bool = False) -> bool:
-        """Give a call of this actor a place in the sample, or return False if there is none."""
+        """Give a call of this actor a place in the sample, or return False if it gets no place."""
         if self._samples >= (MOST_SAMPLES if in_round else self._most_outside_rounds):
             if in_round not in self._cuts:
                 self._cuts.add(in_round)
