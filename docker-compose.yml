@@ -6,7 +6,7 @@
 #   docker compose up -d --build hub device ui   instead: devices that stand by for submitted runs
 #   docker compose down -v                       stop, and delete the broker's data
 #
-# The management pages are at http://127.0.0.1:15672; user and password are in .env. See docs/deploy/deployment.md.
+# The management pages are at http://127.0.0.1:15672; user and password are in .env. See docs/deploy/processes.md.
 
 x-actor: &actor
   image: roleml

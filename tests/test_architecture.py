@@ -1,4 +1,4 @@
-"""Imports follow the layers in docs/contribute/architecture.md, and light imports load no heavy packages."""
+"""Imports follow the layers in docs/contribute/source-layout.md, and light imports load no heavy packages."""
 
 from __future__ import annotations
 
@@ -126,12 +126,12 @@ def test_every_package_has_a_place_in_the_layers() -> None:
 
 
 def test_the_manual_has_the_order_of_the_layers() -> None:
-    assert "  <-  ".join(LAYERS) in (ROOT / "docs/contribute/architecture.md").read_text(encoding="utf-8")
+    assert "  <-  ".join(LAYERS) in (ROOT / "docs/contribute/source-layout.md").read_text(encoding="utf-8")
 
 
 def test_the_files_that_the_manual_names_are_where_it_says() -> None:
     folder, missing = "", []
-    for line in (ROOT / "docs/contribute/architecture.md").read_text(encoding="utf-8").splitlines():
+    for line in (ROOT / "docs/contribute/source-layout.md").read_text(encoding="utf-8").splitlines():
         if heading := re.match(r"\| in `(\S+)` \|", line):
             folder = heading[1]
         missing += [

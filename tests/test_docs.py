@@ -92,7 +92,7 @@ def test_the_configurations_in_the_manual_are_valid(page: Path, tmp_path: Path) 
 def test_the_broken_configuration_in_the_manual_is_refused_as_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page = DOCS / "reference/configuration.md"
+    page = DOCS / "reference/files.md"
     (broken,) = code_blocks(page, "yml")
     shown = code_blocks(page, "text")[-1]
     monkeypatch.chdir(tmp_path)
@@ -137,14 +137,14 @@ WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name !
 #: The commands whose output on a page must be the real one.
 SHOWN = {
     "README.md": ["roleml simulate hello.yaml"],
-    "own-architecture.md": ["roleml simulate screening.yaml"],
+    "first-roles.md": ["roleml simulate screening.yaml"],
     "tables.md": ["roleml stats examples/clinics"],
 }
 #: Patterns that the output of a page's commands must contain.
 PRINTS = {
     "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(apple, banana\)", r"result +accuracy 1\.0"],
-    "own-data.md": [r"result +accuracy (0\.9|1\.0)"],
-    "own-architecture.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
+    "data-and-clients.md": [r"result +accuracy (0\.9|1\.0)"],
+    "first-roles.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
     "conductor.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
     "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
@@ -178,7 +178,7 @@ def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Pat
     lines = [  # the id of a run is that of one of the reader's runs
         re.sub(r"^roleml logs [0-9a-f]{4}$", "roleml logs last", line) for line in commands_to_run(page)
     ]
-    if page.name == "privacy.md":  # the reader's configurations
+    if page.name == "differential-privacy.md":  # the reader's configurations
         lines = [line.replace("server.yaml clients.yaml", "examples/fedavg/config.yaml") for line in lines]
     said = type_in(tmp_path, lines)
     for pattern in PRINTS.get(page.name, []):
@@ -289,12 +289,12 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
             for name, element in content.items():
                 ELEMENT_IMPLEMENTATION.check(element, (name,), problems)
             problems.raise_if_any()
-        elif page.name in ("standing-devices.md", "site-rules.md", "site-network.md"):
+        elif page.name in ("hub.md", "site-rules.md", "site-network.md"):
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
             problems.raise_if_any()
         elif all(isinstance(value, dict) or value in list(PROFILES) for value in content.values()):
             check_devices(content)
-        elif page.name != "configuration.md":  # that page has an invalid example, see below
+        elif page.name != "files.md":  # that page has an invalid example, see below
             assert set(content) <= known
 
 
@@ -412,7 +412,7 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
 
 
 def test_the_roles_of_the_page_about_architectures_pass_their_tests(tmp_path: Path) -> None:
-    prepare(tmp_path, DOCS / "write-roles/own-architecture.md")
+    prepare(tmp_path, DOCS / "write-roles/first-roles.md")
     code, said = run_program(tmp_path, "pytest", "-q", "test_roles.py", "-p", "no:cacheprovider")
     assert code == 0, said
     assert "3 passed" in said
@@ -426,7 +426,7 @@ def test_a_complete_federated_run_has_fifteen_lines() -> None:
 
 @pytest.mark.usefixtures("warm_starts")
 def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> None:
-    page, application = DOCS / "train/own-data.md", tmp_path / "my-app"
+    page, application = DOCS / "train/data-and-clients.md", tmp_path / "my-app"
     create("torch", application)
     prepare(application, page)
     (application / "config.yaml").write_text(code_blocks(page, "yml")[0])
@@ -435,7 +435,7 @@ def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> N
 
 
 def test_the_files_of_the_systemd_unit_in_the_manual_exist() -> None:
-    page = DOCS / "deploy/deployment.md"
+    page = DOCS / "deploy/processes.md"
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
     unit.read_string(code_blocks(page, "ini")[0])

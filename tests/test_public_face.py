@@ -134,9 +134,9 @@ TEXTS = (
 )
 #: file -> its dotted names that need not be public: programs, other files, and the paths of the tutorial
 EXCEPTIONS = {
-    "docs/deploy/deployment.md": r"roleml\.service",
-    "docs/reference/coming-from-0.3.md": r"roleml\.scripts\.runner\..*",
-    "docs/reference/configuration.md": r"roleml\.core\.builders\.keys",
+    "docs/deploy/processes.md": r"roleml\.service",
+    "docs/reference/upgrading.md": r"roleml\.scripts\.runner\..*",
+    "docs/reference/files.md": r"roleml\.core\.builders\.keys",
     "examples/tutorial/fedavg.py": r".*\.(TaskResultCollector|DictKeyValueMerger)",
     "examples/tutorial/fedavg.ipynb": r".*\.(TaskResultCollector|DictKeyValueMerger)",
 }

@@ -137,8 +137,8 @@ def on_a_free_port(command: str, server: Server) -> str:
 def test_the_commands_of_the_pages_that_need_a_broker_run(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
-    prepare(tmp_path, DOCS / "deploy/deployment.md")
-    up, *rest, down = command_lines(DOCS / "deploy/deployment.md", with_broker=True)
+    prepare(tmp_path, DOCS / "deploy/processes.md")
+    up, *rest, down = command_lines(DOCS / "deploy/processes.md", with_broker=True)
     script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', *rest]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
     assert "round 15/15" in said
@@ -147,7 +147,7 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
     with Program(tmp_path, "roleml", "demo", "--broker", url, "--rounds", "100000") as demo:
         demo.line_with("round ")
         said = type_in(
-            tmp_path, command_lines(DOCS / "deploy/observation.md", with_broker=True), ROLEML_BROKER=url
+            tmp_path, command_lines(DOCS / "deploy/monitoring.md", with_broker=True), ROLEML_BROKER=url
         )
     assert re.search(r"client1/trainer +READY", said), said
     assert (tmp_path / "runs" / "live" / "record.jsonl").stat().st_size > 0
@@ -216,11 +216,11 @@ def broker_commands(page: str) -> list[str]:
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
 def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broker_url: str) -> None:
-    prepare(tmp_path, DOCS / "write-roles/own-architecture.md")
+    prepare(tmp_path, DOCS / "write-roles/first-roles.md")
     config = tmp_path / "screening.yaml"
     config.write_text(config.read_text("utf-8").replace("count: 8", "count: 4"), encoding="utf-8")
     alone = type_in(tmp_path, ["roleml simulate screening.yaml"])
-    said = type_in(tmp_path, broker_commands("write-roles/own-architecture.md"), ROLEML_BROKER=broker_url)
+    said = type_in(tmp_path, broker_commands("write-roles/first-roles.md"), ROLEML_BROKER=broker_url)
     assert "rejected: client4/client\n" in said
     assert re.findall(r"(?m)^  val_accuracy 0\.9.*\n", alone)[0] in said
     assert "worker2/worker wants 3" in said

@@ -59,7 +59,7 @@ $ roleml check examples/fedavg/config.yaml
 """
 
 SECTIONS = [
-    ("An actor", "The top level of [an actor's configuration](configuration.md).", ACTOR),
+    ("An actor", "The top level of [an actor's configuration](files.md).", ACTOR),
     ("A role", "An entry of `roles`. If it has only a `class`, write just the dotted name.", ROLE),
     (
         "An element",
@@ -86,13 +86,13 @@ SECTIONS = [
     ),
     (
         "An experiment",
-        "The section `experiment` of a run, for [simulations](../experiment/simulation.md).",
+        "The section `experiment` of a run, for [simulations](../experiment/faster-simulations.md).",
         SECTION,
     ),
     ("A sweep", "The section `sweep` of a file for a [search](../experiment/sweeps.md#search).", SWEEP),
-    ("A device", "A [simulated device](../experiment/simulation.md#devices): an entry of `devices`.", DEVICE),
+    ("A device", "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
-    ("A standing device", "The file of [`roleml join`](../deploy/standing-devices.md).", DEVICE_FILE),
+    ("A standing device", "The file of [`roleml join`](../deploy/hub.md).", DEVICE_FILE),
     (
         "A hub",
         "The file of `roleml hub`. It also takes the keys of a standing device from `broker` to "

@@ -1,4 +1,4 @@
-# A hundred clients with 14 images each. Noise in the server's models protects them: see docs/methods/privacy.md.
+# A hundred clients with 14 images each. Noise in the server's models protects them: see docs/methods/differential-privacy.md.
 profiles: [{name: client, count: 100}, {name: server}]
 roles:
   client.*:

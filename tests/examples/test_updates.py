@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 def test_the_step_from_the_manual_makes_updates_thirty_times_smaller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    guide = (ROOT / "docs/methods/updates.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/methods/compression.md").read_text(encoding="utf-8")
     (code,) = [
         block for block in re.findall(r"```python\n(.*?)```", guide, re.DOTALL) if "class Sign" in block
     ]

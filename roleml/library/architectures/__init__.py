@@ -1,7 +1,7 @@
 """Architectures: who trains with whom.
 
 Each has a file with its roles, and with an `Architecture` that places these roles on actors.
-See docs/methods/architectures.md and docs/write-roles/add-architecture.md.
+See docs/methods/architectures.md and docs/write-roles/plug-into-train.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The parts of a round, for any architecture. docs/write-roles/own-server.md builds a server from them.
+"""The parts of a round, for any architecture. docs/write-roles/round-parts.md builds a server from them.
 
 - A `ClientPool` asks clients, and knows which of them are offline.
 - A `LocalTrainer` turns a request into a client's answer.

@@ -23,7 +23,7 @@ from roleml.library.models.torch.stacking import Epoch, Stacker
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.messaging.cancellation import Cancellation
 
-#: the tolerance that docs/experiment/simulation.md promises
+#: the tolerance that docs/experiment/faster-simulations.md promises
 TOLERANCE = {"rtol": 1e-5, "atol": 1e-5}
 MOMENTUM = partial(optim.SGD, lr=0.1, momentum=0.9)
 

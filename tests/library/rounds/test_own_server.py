@@ -18,7 +18,7 @@ from roleml.messaging.cancellation import Cancellation
 from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.federated.test_rounds import Client, Endless, Vector, client, fail, plus, waiting_for
 
-PAGE = (Path(__file__).parents[3] / "docs/write-roles/own-server.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs/write-roles/round-parts.md").read_text(encoding="utf-8")
 SERVER, GROUP = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
