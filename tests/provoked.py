@@ -26,8 +26,8 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.settings import SettingError
 from roleml.shared.cli import RuntimeCLI
 from roleml.shared.collections.merger import ValueMerger
-from roleml.simulation.session import RunEndedError
-from roleml.simulation.workers import WorkerEndedError, reason
+from roleml.simulation.entry_point import RunEndedError
+from roleml.simulation.worker_processes.handles import WorkerEndedError, reason
 from roleml.virtual.errors import DeadlockError
 from roleml.virtual.outside import refuse
 from tests.actors import Actors

@@ -28,7 +28,7 @@ from roleml.library.conductor.fleet import FLEET
 from roleml.library.conductor.types import validate_run_spec_template
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment
-from roleml.simulation.devices import check_devices
+from roleml.simulation.simulated_devices.device import check_devices
 from roleml.simulation.sweep.options import SWEEP
 from tests.manual import (
     API_PAGES,

@@ -89,7 +89,7 @@ def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list
 
         return [read(given_data(sources), **options)], []
     from roleml.experiments.datasets import data_of, other_datasets
-    from roleml.simulation.launching import read_experiment
+    from roleml.simulation.command_line import read_experiment
 
     if options or sources[1:]:
         raise CommandError(f"{sources[0]} is a configuration; write the data and their options there")

@@ -143,7 +143,7 @@ def say_reading(arguments: argparse.Namespace) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the experiment, and return the exit code."""
-    from roleml.simulation.launching import read_experiment
+    from roleml.simulation.command_line import read_experiment
 
     if arguments.devices is None and str(arguments.device).endswith((".yaml", ".yml", ".json")):
         arguments.devices, arguments.device = arguments.device, None  # the first release's abbreviation
@@ -172,7 +172,7 @@ def run(arguments: argparse.Namespace) -> int:
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.runs.notes import add_notes
-    from roleml.simulation.launching import begin, launch
+    from roleml.simulation.command_line import begin, launch
     from roleml.simulation.virtual.caller import suggestion
 
     folder = overview = None

@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.core.builders.errors import ConfigError
     from roleml.experiments.short_form.options import STUDY
     from roleml.federated.training import experiment_of
-    from roleml.simulation.launching import read_experiment
+    from roleml.simulation.command_line import read_experiment
 
     data, given = given_data(arguments.sources), given_flags(arguments, STUDY.fields)
     try:

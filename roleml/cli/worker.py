@@ -36,7 +36,7 @@ def register(commands: Any) -> None:
 @telling("roleml worker")
 def run(arguments: argparse.Namespace) -> int:
     """Work for one simulation, and return the exit code."""
-    from roleml.simulation.remote import work
+    from roleml.simulation.worker_processes.remote import work
 
     with StopSignals():
         work(

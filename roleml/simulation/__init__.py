@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from roleml.experiments.experiment import Experiment
-from roleml.simulation.session import Outcome, RunEndedError, run
-from roleml.simulation.workers import WorkerEndedError
+from roleml.simulation.entry_point import Outcome, RunEndedError, run
+from roleml.simulation.worker_processes.handles import WorkerEndedError
 from roleml.virtual.errors import DeadlockError, VirtualClockError
 
 __all__ = [

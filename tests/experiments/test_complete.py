@@ -19,7 +19,7 @@ from roleml.hosting.console import Console
 from roleml.hosting.launch import Launch
 from roleml.runs.run import Run
 from roleml.simulation import Experiment, RunEndedError, run
-from roleml.simulation.task_limit import TaskLimit
+from roleml.simulation.actors.task_limit import TaskLimit
 
 ROLES = """
 import errno, os, threading, time

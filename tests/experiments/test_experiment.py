@@ -18,9 +18,9 @@ from roleml.experiments.datasets import other_datasets
 from roleml.experiments.outcome import Outcome
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment
-from roleml.simulation.apart import require_separable
-from roleml.simulation.devices import Device, check_devices, device_of
-from roleml.simulation.launching import begin, read_experiment
+from roleml.simulation.command_line import begin, read_experiment
+from roleml.simulation.process_per_actor import require_separable
+from roleml.simulation.simulated_devices.device import Device, check_devices, device_of
 
 ROLE = "roleml.essentials.Role"
 PATH = Path("/nowhere/study/config.yaml")

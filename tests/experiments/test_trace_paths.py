@@ -8,7 +8,7 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.shared.yaml_files import save_yaml
-from roleml.simulation.launching import read_experiment
+from roleml.simulation.command_line import read_experiment
 from roleml.simulation.sweep.plan import planned
 
 SHORT = "federated:\n  model: mlp\n  data: t.csv\n  target: label\n  clients: 2\n"

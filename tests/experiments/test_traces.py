@@ -10,7 +10,7 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.keys import check_section
 from roleml.experiments.traces import read_trace
-from roleml.simulation.devices import device_of
+from roleml.simulation.simulated_devices.device import device_of
 
 TRACE = "device,begin,end\na,0,10\nb,5.5,20\na,30,\n"
 

@@ -17,8 +17,8 @@ from roleml.runs.compare.differences import differences, relevant_settings
 from roleml.runs.options import compared_options
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
+from roleml.simulation.simulated_devices.timeline import Timeline
 from roleml.simulation.sweep.plan import PlannedRun, planned
-from roleml.simulation.timeline import Timeline
 
 #: two clients with 40 samples each
 SMALL = {"data": "t.csv", "target": "label", "clients": 2, "rounds": 1, "test": 0, "validation": 0}

@@ -30,7 +30,7 @@ from roleml.experiments.short_form.options import Training
 from roleml.library.data.data import read
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
-from roleml.simulation.sweep.earlier import experiment_of_run
+from roleml.simulation.sweep.base_run import experiment_of_run
 
 X = np.random.default_rng(0).normal(size=(300, 4))
 Y = X[:, :3].argmax(axis=1)

@@ -48,7 +48,7 @@ def test_the_error_for_an_unknown_scheme_lists_the_known_ones() -> None:
     [
         *sorted(set(SCHEMES.values())),
         "roleml.messaging.link:LinkedTransport",
-        "roleml.simulation.network:SimulatedTransport",
+        "roleml.simulation.simulated_devices.network:SimulatedTransport",
     ],
 )
 def test_the_transports_of_roleml_implement_every_method_themselves(path: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.timeline import Timeline
 from tests.actors import DEADLINE_S
 
 

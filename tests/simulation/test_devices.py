@@ -16,8 +16,8 @@ from roleml.core.builders.errors import ConfigError
 from roleml.experiments.device_profiles import PROFILES
 from roleml.experiments.keys import check_section
 from roleml.shared.yaml_files import load_yaml_with_marks
-from roleml.simulation.availability import ALWAYS, Availability, Intervals, OnOff
-from roleml.simulation.devices import check_devices, device_of, warn_of_unmatched
+from roleml.simulation.simulated_devices.availability import ALWAYS, Availability, Intervals, OnOff
+from roleml.simulation.simulated_devices.device import check_devices, device_of, warn_of_unmatched
 
 times = st.floats(0, 1000, allow_nan=False)
 

@@ -137,7 +137,7 @@ def groups(monkeypatch):
     """The group trainers of the runs so far."""
     found, prepare = [], GroupTrainer.prepare
     monkeypatch.setattr(GroupTrainer, "prepare", lambda self: (found.append(self), prepare(self)))
-    monkeypatch.setattr("roleml.simulation.host.cores", lambda: 1)
+    monkeypatch.setattr("roleml.simulation.actors.host.cores", lambda: 1)
     monkeypatch.setattr(Model, "made", weakref.WeakSet())
     return found
 

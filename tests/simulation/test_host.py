@@ -20,10 +20,10 @@ from roleml.core.builders.errors import ConfigError
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.simulation import Experiment
-from roleml.simulation.feed import Feed, starting
-from roleml.simulation.host import Host, total
-from roleml.simulation.timeline import Timeline
-from roleml.simulation.worker import LOGGED, RETURNED, carry_out_calls
+from roleml.simulation.actors.feed import Feed, starting
+from roleml.simulation.actors.host import Host, total
+from roleml.simulation.simulated_devices.timeline import Timeline
+from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, carry_out_calls
 
 
 class Talker(rml.Role):
@@ -230,7 +230,7 @@ def test_numpy_computes_in_one_thread_during_a_simulation(
 
     monkeypatch.delenv("OMP_NUM_THREADS")
     modules = {"threadpoolctl": SimpleNamespace(threadpool_limits=threadpool_limits)}
-    monkeypatch.setattr("roleml.simulation.host.sys", SimpleNamespace(modules=modules))
+    monkeypatch.setattr("roleml.simulation.actors.host.sys", SimpleNamespace(modules=modules))
     host.begin(0.0)
     assert limited == [(1, "blas")]
     host.stop(30)
@@ -241,7 +241,7 @@ def test_torch_gets_its_threads_back_after_a_simulation(host: Host, monkeypatch:
     threads = [4]
     torch = SimpleNamespace(get_num_threads=lambda: threads[-1], set_num_threads=threads.append)
     monkeypatch.delenv("OMP_NUM_THREADS")
-    monkeypatch.setattr("roleml.simulation.processes.sys", SimpleNamespace(modules={"torch": torch}))
+    monkeypatch.setattr("roleml.simulation.actors.restartable.sys", SimpleNamespace(modules={"torch": torch}))
     host.begin(0.0)
     host.stop(30)
     assert threads == [4, 1, 4]

@@ -24,8 +24,8 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, run
-from roleml.simulation.idle import IdleModels
-from roleml.simulation.processes import in_one_thread
+from roleml.simulation.actors.idle_models import IdleModels
+from roleml.simulation.actors.restartable import in_one_thread
 from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
 from tests.simulation.idle_clients import Model, Plain, Saved
 

@@ -15,8 +15,8 @@ import pytest
 import roleml.essentials as rml
 from roleml.shared.executors import shared_pool
 from roleml.simulation import Experiment, run
-from roleml.simulation.hosts import Hosts
-from roleml.simulation.processes import SimulatedProcess
+from roleml.simulation.actors.restartable import SimulatedProcess
+from roleml.simulation.main_process.all_hosts import Hosts
 
 
 class Brief(rml.Role, rml.Runnable):

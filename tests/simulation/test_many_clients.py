@@ -12,7 +12,7 @@ import pytest
 
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, run
-from roleml.simulation.devices import check_devices
+from roleml.simulation.simulated_devices.device import check_devices
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "simulation"
 

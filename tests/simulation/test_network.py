@@ -13,10 +13,10 @@ import roleml.essentials as rml
 from roleml.core.role.exceptions import TaskResultTimeoutError
 from roleml.messaging.envelope import Kind
 from roleml.messaging.transport import Absence, Presence, wrapped_transports
-from roleml.simulation.availability import Intervals
-from roleml.simulation.devices import Device
-from roleml.simulation.network import SimulatedTransport
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.availability import Intervals
+from roleml.simulation.simulated_devices.device import Device
+from roleml.simulation.simulated_devices.network import SimulatedTransport
+from roleml.simulation.simulated_devices.timeline import Timeline
 from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread
 from tests.messaging.transport_contract import Peer, TransportContract
 from tests.simulation.now import Now

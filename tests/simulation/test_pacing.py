@@ -12,9 +12,9 @@ from roleml.messaging.cancellation import Cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.training_time import pace_training
-from roleml.simulation.devices import Device, device_of, warn_of_unused
-from roleml.simulation.pacing import Pacer
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.device import Device, device_of, warn_of_unused
+from roleml.simulation.simulated_devices.pacing import Pacer
+from roleml.simulation.simulated_devices.timeline import Timeline
 from tests.actors import DEADLINE_S, in_thread
 from tests.simulation.now import Now
 

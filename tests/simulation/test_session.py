@@ -17,7 +17,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, RunEndedError, run
-from roleml.simulation.apart import run_apart
+from roleml.simulation.process_per_actor import run_apart
 from tests.programs import Program
 
 ROLES = """

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from roleml.shared.executors import shared_pool
-from roleml.simulation import task_limit
-from roleml.simulation.task_limit import TaskLimit, are_short
+from roleml.simulation.actors import task_limit
+from roleml.simulation.actors.task_limit import TaskLimit, are_short
 from tests.actors import wait_until
 
 

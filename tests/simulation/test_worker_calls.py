@@ -13,9 +13,9 @@ import pytest
 
 from roleml.messaging.lines import Line
 from roleml.simulation import Experiment, WorkerEndedError
-from roleml.simulation.remote import RemoteWorker
-from roleml.simulation.worker import LOGGED, RETURNED, Setup
-from roleml.simulation.workers import reason, some_of, spread
+from roleml.simulation.worker_processes.handles import reason, some_of, spread
+from roleml.simulation.worker_processes.remote import RemoteWorker
+from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup
 
 DEADLINE_S = 60
 

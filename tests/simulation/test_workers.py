@@ -14,9 +14,10 @@ import pytest
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
-from roleml.simulation import Experiment, RunEndedError, WorkerEndedError, hosts, memory, run
+from roleml.simulation import Experiment, RunEndedError, WorkerEndedError, memory, run
 from roleml.simulation.groups.choice import choose_groups
-from roleml.simulation.workers import spread
+from roleml.simulation.main_process import all_hosts
+from roleml.simulation.worker_processes.handles import spread
 from tests.actors import wait_until
 from tests.programs import Program
 
@@ -245,7 +246,7 @@ def test_no_worker_outlives_the_program(write: Write, tmp_path: Path, end: Calla
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, the memory is not known")
 def test_more_workers_than_memory_allows_are_refused(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hosts, "available_bytes", lambda: 10e6)
+    monkeypatch.setattr(all_hosts, "available_bytes", lambda: 10e6)
     monkeypatch.setattr(memory, "available_bytes", lambda: 10e6)
     with pytest.raises(
         ConfigError,

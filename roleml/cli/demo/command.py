@@ -98,8 +98,8 @@ def _simulate(
     """Let the simulation run the actors. Return its outcome, with the last round's metrics as the result."""
     from roleml.cli.demo.report import read_rounds
     from roleml.library.recorder.record import Record
-    from roleml.simulation.apart import execute_actor_list
-    from roleml.simulation.execution import execute
+    from roleml.simulation.main_process.execution import execute
+    from roleml.simulation.process_per_actor import execute_actor_list
 
     assert folder is not None
     if options.processes:

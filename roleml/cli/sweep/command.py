@@ -237,8 +237,8 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     """Return all runs of the sweep. Raises CommandError if one is not possible."""
     from roleml.runs.tracking import prepare_trackers
     from roleml.runs.user_code import changed_modules
-    from roleml.simulation.launching import read_experiment
-    from roleml.simulation.sweep.earlier import experiment_of_run
+    from roleml.simulation.command_line import read_experiment
+    from roleml.simulation.sweep.base_run import experiment_of_run
     from roleml.simulation.sweep.plan import continuing, number_of_runs, planned
     from roleml.simulation.virtual.caller import require_clock
 

@@ -13,9 +13,9 @@ from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.launchers import descendants, end_processes
+from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd
-from roleml.simulation.task_limit import cores
 
 __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 

@@ -36,7 +36,7 @@ from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
 from roleml.shared.usage import CommandError
 from roleml.simulation.virtual.messages import News, Setup
-from roleml.simulation.workers import EXIT_S, LAST_S, WorkerEndedError, ending
+from roleml.simulation.worker_processes.handles import EXIT_S, LAST_S, WorkerEndedError, ending
 
 if TYPE_CHECKING:
     from roleml.simulation.virtual.copies import Copies

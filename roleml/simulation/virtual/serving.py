@@ -22,11 +22,11 @@ from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Reco
 from roleml.messaging.link import ObjectSocket
 from roleml.shared.importing import importing_from
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
-from roleml.simulation.execution import execute
+from roleml.simulation.main_process.execution import execute
 from roleml.simulation.virtual.copies import Copies
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.virtual.supervisor import Halt, Supervisor
-from roleml.simulation.worker import leave, portable_error
+from roleml.simulation.worker_processes.serving import leave, portable_error
 from roleml.virtual.outside import refuse_outside
 from roleml.virtual.world import World
 

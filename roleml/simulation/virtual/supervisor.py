@@ -16,7 +16,7 @@ from gevent.exceptions import BlockingSwitchOutError
 
 from roleml.core.logs import warn_once
 from roleml.shared.units import duration
-from roleml.simulation.hosts import Hosts
+from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.simulation.virtual.waits import describe_turn, describe_waits
 from roleml.virtual.errors import DeadlockError, VirtualClockError
 from roleml.virtual.loop import TURN_S

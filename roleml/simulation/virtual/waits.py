@@ -18,7 +18,7 @@ from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 from roleml.shared.tracebacks import own_frames_of
 from roleml.shared.units import some_of
-from roleml.simulation.hosts import Hosts
+from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.virtual.locks import HeldLock
 
 T = TypeVar("T")

@@ -31,7 +31,7 @@ def test_a_simulation_says_that_the_environment_has_chosen_its_broker(
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("ROLEML_BROKER", exported)
-    monkeypatch.setattr("roleml.simulation.launching.launch", refuse)
+    monkeypatch.setattr("roleml.simulation.command_line.launch", refuse)
     Path("users").write_text("study.alice:a\nstudy.bob:b\n")
     Path("a.yaml").write_text("profiles: [{name: a}]\nroles: {a: {selector: random-selector}}")
     assert main(["simulate", "a.yaml", *words]) == code

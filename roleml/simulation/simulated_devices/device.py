@@ -23,7 +23,7 @@ from roleml.experiments.ranges import drawn
 from roleml.experiments.traces import Trace, read_trace
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.suggestions import nearest
-from roleml.simulation.availability import ALWAYS, Availability, Intervals, OnOff
+from roleml.simulation.simulated_devices.availability import ALWAYS, Availability, Intervals, OnOff
 
 __all__ = [
     "DEVICE",

@@ -17,8 +17,8 @@ from roleml.runs.run import Run
 from roleml.shared.system_errors import explain, require_writable
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
-from roleml.simulation import session
-from roleml.simulation.apart import require_separable, run_apart
+from roleml.simulation import entry_point
+from roleml.simulation.process_per_actor import require_separable, run_apart
 from roleml.simulation.virtual.caller import require_clock
 
 
@@ -83,7 +83,7 @@ def launch(
     on_progress: OnProgress | None,
     say: Callable[[str], object],
 ) -> Outcome:
-    """Run an experiment in this process, or each actor in its own. Raises the errors of `session.run`.
+    """Run an experiment in this process, or each actor in its own. Raises the errors of `entry_point.run`.
 
     An empty `broker` is the embedded one. At others, the tasks of the run end with it: see `RunTasks`.
     """
@@ -93,6 +93,6 @@ def launch(
     with RunTasks([(config, broker) for config in configs], say):
         if processes:
             return run_apart(experiment, broker or "embedded://", run, on_progress)
-        return session.run(
+        return entry_point.run(
             experiment, broker=broker or None, record=run, on_progress=on_progress, keep_metrics=False
         )

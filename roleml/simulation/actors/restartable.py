@@ -31,15 +31,15 @@ from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
 from roleml.shared.waiting import is_clock_virtual, take
-from roleml.simulation.devices import Device
-from roleml.simulation.feed import Feed
+from roleml.simulation.actors.feed import Feed
+from roleml.simulation.actors.idle_models import HasRoles, IdleModels
+from roleml.simulation.actors.pickle_warnings import PickleWarnings
 from roleml.simulation.groups.client import Surroundings
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
-from roleml.simulation.idle import HasRoles, IdleModels
-from roleml.simulation.network import SimulatedTransport
-from roleml.simulation.pacing import Pacer
-from roleml.simulation.pickles import PickleWarnings
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.device import Device
+from roleml.simulation.simulated_devices.network import SimulatedTransport
+from roleml.simulation.simulated_devices.pacing import Pacer
+from roleml.simulation.simulated_devices.timeline import Timeline
 
 logger = logging.getLogger("roleml.simulation")
 

@@ -51,7 +51,7 @@ def run_apart(
             stack or device profiles.
         EndedTooEarlyError: one of the actors could not start.
         AbsentError, DeploymentError: see `Conductor.configure`.
-        Exception: the errors of `roleml.simulation.session.run`.
+        Exception: the errors of `roleml.simulation.entry_point.run`.
     """
     require_separable(experiment)
     return as_run(experiment, record, partial(_execute, broker=broker, on_progress=on_progress))

@@ -15,7 +15,7 @@ from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.runs.run import Run
-from roleml.simulation.execution import execute, run_until_returned
+from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 
 __all__ = [

@@ -29,16 +29,16 @@ from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
 from roleml.shared.interfaces import Runnable
-from roleml.simulation.availability import ALWAYS
-from roleml.simulation.devices import device_of
-from roleml.simulation.dormant import DormantActors
-from roleml.simulation.feed import Feed, Logged
+from roleml.simulation.actors.dormant import DormantActors
+from roleml.simulation.actors.feed import Feed, Logged
+from roleml.simulation.actors.idle_models import IdleModels
+from roleml.simulation.actors.restartable import SimulatedProcess, use_one_thread_of_torch
+from roleml.simulation.actors.task_limit import TaskLimit, cores
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS
-from roleml.simulation.idle import IdleModels
 from roleml.simulation.memory import own_bytes
-from roleml.simulation.processes import SimulatedProcess, use_one_thread_of_torch
-from roleml.simulation.task_limit import TaskLimit, cores
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.availability import ALWAYS
+from roleml.simulation.simulated_devices.device import device_of
+from roleml.simulation.simulated_devices.timeline import Timeline
 
 __all__ = ["Host", "Returned", "Stopped", "total"]
 

@@ -6,8 +6,8 @@ import math
 from functools import partial
 
 from roleml.messaging.transport import Presence, Transport
-from roleml.simulation.availability import Availability
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.availability import Availability
+from roleml.simulation.simulated_devices.timeline import Timeline
 
 #: The time until a broker notices a silent connection: two heartbeats of RoleML's default interval.
 DETECTION_S = 16.0

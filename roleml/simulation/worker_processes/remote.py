@@ -31,13 +31,13 @@ from roleml.shared.importing import importing_from
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
-from roleml.simulation.feed import Logged
+from roleml.simulation.actors.feed import Logged
+from roleml.simulation.actors.host import Host, Returned, Stopped
 from roleml.simulation.groups.choice import Configs
 from roleml.simulation.groups.states import States, checkpoint_of
 from roleml.simulation.groups.trainer import CLIENTS
-from roleml.simulation.host import Host, Returned, Stopped
-from roleml.simulation.worker import Setup, carry_out_calls, hosted_names
-from roleml.simulation.workers import LAST_S, Answer, BaseWorker, WorkerEndedError
+from roleml.simulation.worker_processes.handles import LAST_S, Answer, BaseWorker, WorkerEndedError
+from roleml.simulation.worker_processes.serving import Setup, carry_out_calls, hosted_names
 
 #: The name of a simulation at its broker.
 SIMULATION = "simulation-for-workers"

@@ -36,10 +36,10 @@ from roleml.shared.children import Children, signal_name
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 from roleml.shared.waiting import take
-from roleml.simulation.feed import Logged
+from roleml.simulation.actors.feed import Logged
+from roleml.simulation.actors.host import Returned, Stopped
 from roleml.simulation.groups.trainer import CLIENTS
-from roleml.simulation.host import Returned, Stopped
-from roleml.simulation.worker import LOGGED, RETURNED, Setup, hosted_names
+from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup, hosted_names
 
 if TYPE_CHECKING:
     from roleml.shared.yaml_files import KeyPath
@@ -53,7 +53,7 @@ LAST_S = 30.0
 #: The time for a worker's process to end after its actors have stopped.
 EXIT_S = 5.0
 
-_COMMAND = "from roleml.simulation.worker import serve; serve({}, {})"
+_COMMAND = "from roleml.simulation.worker_processes.serving import serve; serve({}, {})"
 
 
 class WorkerEndedError(RoleMLError, RuntimeError):

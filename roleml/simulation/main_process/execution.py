@@ -26,7 +26,7 @@ from roleml.shared.executors import shared_pool
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.waiting import take
-from roleml.simulation.hosts import Hosts
+from roleml.simulation.main_process.all_hosts import Hosts
 
 logger = logging.getLogger("roleml.simulation")
 

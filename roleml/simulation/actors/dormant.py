@@ -17,10 +17,10 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.context import check_name
 from roleml.experiments.configs import DeployedConfigs
 from roleml.experiments.experiment import Experiment
-from roleml.simulation.devices import device_of
-from roleml.simulation.feed import starting
+from roleml.simulation.actors.feed import starting
+from roleml.simulation.actors.restartable import SimulatedProcess
 from roleml.simulation.groups.choice import is_passive_role
-from roleml.simulation.processes import SimulatedProcess
+from roleml.simulation.simulated_devices.device import device_of
 
 logger = logging.getLogger("roleml.simulation")
 

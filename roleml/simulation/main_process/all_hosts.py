@@ -32,16 +32,16 @@ from roleml.messaging.stats import Sent
 from roleml.monitoring.backlog import RunTasks
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
-from roleml.simulation.devices import warn_of_unmatched, warn_of_unused
-from roleml.simulation.dormant import choose_dormant
+from roleml.simulation.actors.dormant import choose_dormant
+from roleml.simulation.actors.host import Host, Stopped
 from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.groups.trainer import ROLE
-from roleml.simulation.host import Host, Stopped
 from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
-from roleml.simulation.remote import RemoteWorker, joined_workers
-from roleml.simulation.rescue import Rescue
-from roleml.simulation.worker import Setup
-from roleml.simulation.workers import Answer, BaseWorker, Worker, WorkerEndedError, spread
+from roleml.simulation.simulated_devices.device import warn_of_unmatched, warn_of_unused
+from roleml.simulation.worker_processes.handles import Answer, BaseWorker, Worker, WorkerEndedError, spread
+from roleml.simulation.worker_processes.remote import RemoteWorker, joined_workers
+from roleml.simulation.worker_processes.rescue import Rescue
+from roleml.simulation.worker_processes.serving import Setup
 
 T = TypeVar("T")
 

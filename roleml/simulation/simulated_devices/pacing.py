@@ -16,8 +16,8 @@ from roleml.messaging.server import Request
 from roleml.shared.accounting.notes import MEASUREMENT
 from roleml.shared.accounting.scopes import current_purpose
 from roleml.shared.training_time import training_pace
-from roleml.simulation.devices import TRAINED, Device
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.device import TRAINED, Device
+from roleml.simulation.simulated_devices.timeline import Timeline
 
 
 class Pacer:

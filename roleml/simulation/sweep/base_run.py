@@ -13,7 +13,7 @@ from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.shared.named import UNSAVED
 from roleml.shared.usage import CommandError
-from roleml.simulation.launching import read_experiment
+from roleml.simulation.command_line import read_experiment
 
 
 def experiment_of_run(path: str, **changes: Any) -> Experiment:

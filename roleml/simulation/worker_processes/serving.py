@@ -1,4 +1,4 @@
-"""A worker process, from the inside: see `roleml.simulation.workers`."""
+"""A worker process, from the inside: see `roleml.simulation.worker_processes.handles`."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
+from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.trainer import CLIENTS
-from roleml.simulation.host import Host
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED, LOGGED = 0, -1

@@ -13,9 +13,9 @@ from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
 from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
-from roleml.simulation.devices import Device
-from roleml.simulation.outages import VisibleOutages
-from roleml.simulation.timeline import Timeline
+from roleml.simulation.simulated_devices.device import Device
+from roleml.simulation.simulated_devices.outages import VisibleOutages
+from roleml.simulation.simulated_devices.timeline import Timeline
 
 #: the number of outages within one transfer that keep their places; further ones are added up
 _MOST_OUTAGES = 3

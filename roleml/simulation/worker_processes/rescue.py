@@ -22,14 +22,14 @@ from roleml.experiments.experiment import Experiment
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
 from roleml.shared.waiting import Milestone
+from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.choice import Configs, Grouping
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.lifeline import Lifeline
 from roleml.simulation.groups.states import checkpoint_of
 from roleml.simulation.groups.trainer import ROLE
-from roleml.simulation.host import Host
-from roleml.simulation.remote import RemoteWorker
-from roleml.simulation.workers import Answer, BaseWorker, WorkerEndedError
+from roleml.simulation.worker_processes.handles import Answer, BaseWorker, WorkerEndedError
+from roleml.simulation.worker_processes.remote import RemoteWorker
 
 logger = logging.getLogger("roleml.simulation")
 

@@ -1,0 +1,1 @@
+"""Simulated devices: their computing speed, their network connection, and their outages."""
