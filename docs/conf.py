@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import io
 import os
 import re
 import shutil
 from pathlib import Path
 
+import mermaidx
 from sphinx.ext.napoleon import Config, GoogleDocstring
 
 from roleml.cli.main import main
 
 ROOT = Path(__file__).parent.parent
 #: the pages outside of docs/ that the manual links to, and their pictures
-BESIDE_PROGRAMS = ["examples/**/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
+BESIDE_PROGRAMS = ["CHANGELOG.md", "examples/**/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
 
 project = "RoleML"
 default_role = "code"  # `names` in docstrings
@@ -68,14 +70,35 @@ def help_of(*command):
     text = printed.getvalue()
     title = f"\n## {' '.join(['roleml', *command])}\n\n" if command else "\n## All commands\n\n"
     subcommands = re.findall(r"^    ([a-z]+)  ", text, re.MULTILINE)
+    if command == ("hub",):
+        subcommands = ["init"]  # the help of `hub` names it only in a sentence
     return f"{title}```text\n{text}```\n" + "".join(help_of(*command, each) for each in subcommands)
+
+
+def draw_diagram(app, diagram):
+    """Draw a Mermaid diagram as an SVG file, unless an earlier build has. Return the Markdown that shows it."""
+    name = f"repository/diagram-{hashlib.sha256(diagram.encode()).hexdigest()[:12]}.svg"
+    file = Path(app.srcdir, name)
+    if not file.exists():
+        svg = mermaidx.render(diagram).svg()
+        # An image needs its own width, and a background for the dark theme.
+        width = re.search(r'viewBox="\S+ \S+ (\S+)', svg)[1]
+        svg = svg.replace('width="100%"', f'width="{width}"', 1)
+        svg = svg.replace("<style>", "<style>svg{background:white}", 1)
+        file.write_text(svg, encoding="utf-8")
+    return f"![The roles of this example, and their messages](/{name})"
 
 
 def complete(app, name, source):
     """Add to a page what only the manual has."""
     source[0] = source[0].replace("../roleml/cli/explain/pages/", "errors/")
-    if name.startswith("repository/"):
-        page = source[0].replace("../docs/", "../../").replace("```mermaid", "```text")
+    source[0] = re.sub(r"(?s)```mermaid\n(.*?)```", lambda block: draw_diagram(app, block[1]), source[0])
+    if name == "index":
+        source[0] = source[0].replace("../CHANGELOG.md", "repository/CHANGELOG.md")
+    elif name == "repository/CHANGELOG":
+        source[0] = source[0].replace("](docs/", "](../")
+    elif name.startswith("repository/"):
+        page = source[0].replace("../docs/", "../../")
         source[0] = f"---\norphan: true\n---\n{page}"
     else:
         source[0] = re.sub(r"\]\(\.\./\.\./([^)#]+\.md)", r"](../repository/\1", source[0])

@@ -21,7 +21,7 @@ MANUAL = [DOCS / "index.md", *sorted(page for part in PARTS for page in DOCS.glo
 API_PAGES = sorted(DOCS.glob("reference/api/*.md"))
 PAGES = [*MANUAL, ROOT / "README.md"]
 
-#: The comments before blocks whose commands need a broker. test_readme.py runs these commands.
+#: The comments before blocks whose commands need a broker. test_readme.py and test_docs_hub.py run them.
 NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"
 SAMPLE_DATA = "python examples/tools/sample_data.py"
 
@@ -33,8 +33,7 @@ NOT_RUN = {
     "needs Slurm": r"^cluster\.md: ",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
-    "needs the machines of a hub and its devices": r"^(standing-devices|site-record|site-network)\.md: ",
-    "fails on purpose, as in test_sweep_faults.py": r"^sweeps\.md: roleml sweep bank\.yaml ",
+    "needs the reader's broker with TLS": r": roleml hub init .*@broker\.example",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }
@@ -50,6 +49,8 @@ SHORTER = {
     r"(simulate study\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",
 }
+#: The commands that a page shows for their failure.
+FAILING = ("roleml sweep bank.yaml",)
 
 
 def code_blocks(page: Path, language: str) -> list[str]:
@@ -66,14 +67,17 @@ def command_lines(page: Path, *, with_broker: bool | None = None) -> list[str]:
     return [re.sub(r" +# .*", "", line) for line in lines]
 
 
+def is_run(page: Path, line: str) -> bool:
+    """Return False for a command that `NOT_RUN` excuses."""
+    return not re.search("|".join(NOT_RUN.values()), f"{page.name}: {line}")
+
+
 def commands_to_run(page: Path) -> list[str]:
     """Return the commands of a page that a test can run without a broker."""
-    excluded = re.compile("|".join(NOT_RUN.values()))
-    lines = command_lines(page, with_broker=False)
-    lines = [line for line in lines if not excluded.search(f"{page.name}: {line}")]
+    lines = [line for line in command_lines(page, with_broker=False) if is_run(page, line)]
     for pattern, shorter in SHORTER.items():
         lines = [re.sub(pattern, shorter, line) for line in lines]
-    return lines
+    return [f"{line} || test $? = 1" if line.startswith(FAILING) else line for line in lines]
 
 
 def shown_output(page: Path, command: str) -> list[str]:

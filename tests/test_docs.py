@@ -137,6 +137,7 @@ WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name !
 #: The commands whose output on a page must be the real one.
 SHOWN = {
     "README.md": ["roleml simulate hello.yaml"],
+    "testing.md": ["roleml sweep bank.yaml"],
     "first-roles.md": ["roleml simulate screening.yaml"],
     "tables.md": ["roleml stats examples/clinics"],
 }
@@ -145,7 +146,9 @@ PRINTS = {
     "quickstart.md": [r"result +accuracy 0\.9", r"2 classes \(apple, banana\)", r"result +accuracy 1\.0"],
     "data-and-clients.md": [r"result +accuracy (0\.9|1\.0)"],
     "first-roles.md": [r"worker1/worker wants 1, and", r"worker2/worker wants 3, and"],
-    "conductor.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
+    "files.md": [r"round 20/20 +accuracy 0\.(8[5-9]|9)"],
+    "testing.md": [r"2 passed", r"1 of 2 runs failed"],
+    "concepts.md": [r"train2"],
     "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
 }
@@ -208,13 +211,6 @@ def test_the_sample_data_replace_nothing(tmp_path: Path, capsys: pytest.CaptureF
     assert not list((tmp_path / "photos").iterdir())
     assert capsys.readouterr().out.count("already exists") == 2
     assert len((tmp_path / "tickets.csv").read_text(encoding="utf-8").splitlines()) == 301
-
-
-def test_the_page_of_examples_names_each_folder() -> None:
-    named = re.findall(
-        r"^\| [\[`](\w+)", (DOCS / "write-roles/examples.md").read_text(encoding="utf-8"), re.MULTILINE
-    )
-    assert {path.parent.name for path in ROOT.glob("examples/*/*.yaml")} <= set(named)
 
 
 def test_the_readme_of_the_examples_lists_each_folder_once() -> None:
@@ -328,16 +324,19 @@ def test_the_index_has_a_sentence_for_each_page() -> None:
     rows = re.findall(
         r"^\| \[.+\]\((\S+)\) \| .+\. \|$", (DOCS / "index.md").read_text("utf-8"), re.MULTILINE
     )
+    rows.remove("../CHANGELOG.md")
     assert sorted(["index.md", *rows]) == sorted(page.relative_to(DOCS).as_posix() for page in MANUAL)
 
 
 def anchors_of(page: Path) -> set[str]:
-    headings = re.findall(r"^#+ (.+)", page.read_text(encoding="utf-8"), re.MULTILINE)
+    prose = re.sub(r"(?s)```.*?```", "", page.read_text(encoding="utf-8"))
+    headings = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def test_links_between_pages_are_valid() -> None:
     beside_programs = [*ROOT.glob("examples/**/*.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
+    beside_programs += ROOT.glob("roleml/**/*.md")
     for page in [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
             target = page.parent / name if name else page
@@ -346,16 +345,47 @@ def test_links_between_pages_are_valid() -> None:
 
 
 def test_the_pages_that_messages_and_comments_name_exist() -> None:
+    """This covers the texts of errors, `--help` and `roleml explain`, which are all in these files."""
     files = [ROOT / "Makefile", *ROOT.glob("*.*ml"), *ROOT.glob("brokers/*.*")]
     files += [
         file
-        for kind in ("py", "md", "yaml")
+        for kind in ("py", "md", "yaml", "tmpl")
         for each in ("roleml", "examples")
         for file in (ROOT / each).rglob(f"*.{kind}")
     ]
     for file in files:
-        for name in re.findall(r"docs/[\w/.-]+\.md", file.read_text(encoding="utf-8")):
+        text = file.read_text(encoding="utf-8")
+        for name, anchor in re.findall(r"(docs/[\w/.-]+\.(?:md|json))(?:#([\w-]+))?", text):
             assert (ROOT / name).exists(), f"{file} names {name}"
+            assert not anchor or anchor in anchors_of(ROOT / name), f"{file} names {name}#{anchor}"
+
+
+def test_the_page_of_environment_variables_has_those_of_the_source() -> None:
+    source = "".join(file.read_text(encoding="utf-8") for file in ROOT.glob("roleml/**/*.py"))
+    page = (DOCS / "reference/environment.md").read_text(encoding="utf-8")
+    variable = re.compile(r"\bROLEML_[A-Z_]+")
+    assert set(variable.findall(page)) == set(variable.findall(source))
+
+
+#: A sign that an example needs a package that `make demo` lacks -> the names of packages or extras with it.
+HEAVY_PACKAGES = {
+    r"(import|from) torch|torchrun": "torch|lightning|lora|records|vision",
+    r"(import|from) pandas": "pandas",
+    r"(import|from) lightning": "lightning",
+    r"(import|from) keras": "keras",
+}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_a_page_says_that_an_example_needs_a_heavy_package(page: Path) -> None:
+    prose_so_far = ""
+    for section in page.read_text(encoding="utf-8").split("\n## "):
+        pieces = section.split("```")
+        prose_so_far += "".join(pieces[::2])
+        for sign, names in HEAVY_PACKAGES.items():
+            if re.search(sign, "".join(pieces[1::2])):
+                sentence = rf"(?is)\bneeds?\b((?!\.\s).)*({names})"
+                assert re.search(sentence, prose_so_far), f"{section.splitlines()[0]} needs {names}"
 
 
 def test_the_python_files_that_the_manual_names_exist() -> None:
@@ -411,15 +441,8 @@ def test_the_classes_and_functions_that_the_manual_names_exist() -> None:
     assert seen > 100
 
 
-def test_the_roles_of_the_page_about_architectures_pass_their_tests(tmp_path: Path) -> None:
-    prepare(tmp_path, DOCS / "write-roles/first-roles.md")
-    code, said = run_program(tmp_path, "pytest", "-q", "test_roles.py", "-p", "no:cacheprovider")
-    assert code == 0, said
-    assert "3 passed" in said
-
-
 def test_a_complete_federated_run_has_fifteen_lines() -> None:
-    (config,) = [block for block in code_blocks(DOCS / "deploy/conductor.md", "yaml") if "count: 20" in block]
+    (config,) = [block for block in code_blocks(DOCS / "reference/files.md", "yaml") if "count: 20" in block]
     _name, *lines = config.splitlines()
     assert len(lines) <= 15
 

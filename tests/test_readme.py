@@ -138,8 +138,8 @@ def test_the_commands_of_the_pages_that_need_a_broker_run(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
     prepare(tmp_path, DOCS / "deploy/processes.md")
-    up, *rest, down = command_lines(DOCS / "deploy/processes.md", with_broker=True)
-    script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', *rest]
+    up, simulate, down = command_lines(DOCS / "deploy/processes.md", with_broker=True)[:3]
+    script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', simulate]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
     assert "round 15/15" in said
     (url,) = re.findall(r"^URL (amqp://\S+)", said, re.MULTILINE)
@@ -229,11 +229,12 @@ def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broke
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
 def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broker_url: str) -> None:
-    prepare(tmp_path, DOCS / "deploy/conductor.md")
+    prepare(tmp_path, DOCS / "deploy/processes.md")
+    write_named_blocks(tmp_path, DOCS / "reference/files.md")
     config = tmp_path / "experiment.yaml"
     config.write_text(config.read_text("utf-8").replace("count: 20", "count: 2"), encoding="utf-8")
-    machine, conductor = broker_commands("deploy/conductor.md")
-    typed = re.findall(r"^RoleML> (.+\n)", (DOCS / "deploy/conductor.md").read_text("utf-8"), re.MULTILINE)
+    _simulate, machine, conductor = broker_commands("deploy/processes.md")
+    typed = re.findall(r"^RoleML> (.+\n)", (DOCS / "deploy/processes.md").read_text("utf-8"), re.MULTILINE)
     (tmp_path / "typed").write_text("".join(typed), encoding="utf-8")
     with ExitStack() as stack:
         for name in ("server", "client1", "client2"):

@@ -75,7 +75,21 @@ CONTENTS = """\
 
 {written}
 
-These pages list all [public names](public-api.md), and link to their source. `make docs` adds the docstrings.
+A name is public if one of the packages below exports it. Import it from that package:
+
+```python
+import roleml.essentials as rml
+from roleml import federated
+from roleml.library.architectures import Architecture, Coordinator
+```
+
+A configuration uses the same names, or [short names](keys.md#short-names). The methods and attributes of a
+public class are public unless they begin with an underscore. Public names
+[keep working](upgrading.md#what-keeps-working) in later releases. Everything else is internal and may change,
+including the modules inside these packages.
+
+Importing a public package never imports torch. The following pages link each name to its source, and
+`make docs` adds the docstrings.
 
 | page | purpose | packages |
 |---|---|---|

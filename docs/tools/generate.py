@@ -27,10 +27,10 @@ from roleml.core.builders.keys import (
     ActorBootstrapSpec,
     json_schema,
 )
-from roleml.core.builders.value_types import Record
+from roleml.core.builders.value_types import Either, Kind, ListOf, MappingOf, Record
 from roleml.core.role.elements import Element, ElementImplementation
 from roleml.experiments.device_profiles import DEVICE
-from roleml.experiments.keys import SECTION
+from roleml.experiments.keys import LIST, SECTION
 from roleml.experiments.short_form.options import DATA_KEYS, STUDY, TRAINING
 from roleml.experiments.short_form.trees_and_statistics import TREES
 from roleml.hub.site_rules.settings import DEVICE_FILE, HUB_FILE
@@ -49,8 +49,9 @@ HEAD = """\
 
 <!-- written by docs/tools/generate.py from the definitions of the options: edit those, then `make schema` -->
 
-This page lists every key of every
-[kind of configuration file](../write-roles/concepts.md#kinds-of-configuration-file).
+This page lists the keys of each [kind of configuration file](files.md#kinds-of-configuration-file).
+It leaves out the arguments of classes, such as a role's `options`, `model_args` and the options of an
+algorithm. The [API reference](api.md) has those, and [Options](options.md) has those of architectures.
 `roleml check` finds unknown keys and wrong values in a file:
 
 ```console
@@ -59,7 +60,7 @@ $ roleml check examples/fedavg/config.yaml
 """
 
 SECTIONS = [
-    ("An actor", "The top level of [an actor's configuration](files.md).", ACTOR),
+    ("An actor", "The top level of [an actor's configuration](files.md#an-actor).", ACTOR),
     ("A role", "An entry of `roles`. If it has only a `class`, write just the dotted name.", ROLE),
     (
         "An element",
@@ -67,6 +68,7 @@ SECTIONS = [
         ELEMENT_IMPLEMENTATION,
     ),
     ("A preset", "An entry of `element_preset`.", PRESET),
+    ("A list of actors", "The top level of a file that lists complete actors.", LIST),
     (
         "A run",
         "The top level of a [run configuration](../deploy/conductor.md#the-run-configuration).",
@@ -79,7 +81,7 @@ SECTIONS = [
     ),
     ("Boosted trees", "The `model_args` of the model [`trees`](../train/tables.md).", TREES),
     (
-        "A study",
+        "Statistics",
         "The section `statistics`, and the options of `federated.statistics` and `roleml stats`. The data "
         "are read and divided as for a training.",
         replace(STUDY, fields={name: each for name, each in STUDY.fields.items() if name not in DATA_KEYS}),
@@ -90,36 +92,16 @@ SECTIONS = [
         SECTION,
     ),
     ("A sweep", "The section `sweep` of a file for a [search](../experiment/sweeps.md#search).", SWEEP),
-    ("A device", "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.", DEVICE),
+    ("A simulated device", "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.", DEVICE),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
-    ("A standing device", "The file of [`roleml join`](../deploy/hub.md).", DEVICE_FILE),
+    ("A site", "The file of [`roleml join`](../deploy/site-owner.md).", DEVICE_FILE),
     (
         "A hub",
-        "The file of `roleml hub`. It also takes the keys of a standing device from `broker` to "
-        "`environment`, and applies them to the servers of runs.",
+        "The file of `roleml hub`. It also takes the keys of a site from `broker` to "
+        "`proxy`, and applies them to the servers of runs.",
         replace(HUB_FILE, fields={k: v for k, v in HUB_FILE.fields.items() if k not in DEVICE_FILE.fields}),
     ),
 ]
-
-CODES_HEAD = """\
-# Error codes
-
-<!-- written by docs/tools/generate.py from roleml/cli/explain/pages: edit those, then `make schema` -->
-
-Every error, and every finding of `roleml check` and `roleml doctor`, has a permanent code.
-`roleml explain` prints the page of a code, with the cause and a remedy:
-
-```console
-$ roleml explain RML-R003
-```
-
-```{toctree}
-:hidden:
-:glob:
-
-../errors/*
-```
-"""
 
 #: the page of an error in the repository; conf.py copies them into the manual
 PAGE = "../../roleml/cli/explain/pages/{}"
@@ -152,12 +134,35 @@ def short_names() -> str:
 
 
 def section(title: str, introduction: str, record: Record) -> str:
-    rows = [f"| `{name}` | {described(record, name)} |" for name in record.usual]
+    rows = list(dict.fromkeys(key_rows(record)))
     ignored = [f"`{name}`" for name in record.fields if name not in record.usual]
     text = f"\n## {title}\n\n{introduction}\n\n| key | meaning |\n|---|---|\n" + "\n".join(rows) + "\n"
     if ignored:
         text += f"\nKeys of older configurations, which have no effect: {', '.join(ignored)}.\n"
     return text
+
+
+def key_rows(record: Record, prefix: str = "") -> Iterator[str]:
+    """Yield a row for each key, and for the keys within its value unless these have their own section."""
+    with_section = {each.name for _, _, each in SECTIONS}
+    for name in record.usual:
+        yield f"| `{prefix}{name}` | {described(record, name)} |"
+        for inner in records_within(record.fields[name].kind):
+            if inner.name not in with_section:
+                yield from key_rows(inner, f"{prefix}{name}.")
+
+
+def records_within(kind: Kind) -> Iterator[Record]:
+    """Yield the mappings with known keys that a value of this kind can be or contain."""
+    if isinstance(kind, Record):
+        yield kind
+    elif isinstance(kind, ListOf):
+        yield from records_within(kind.item)
+    elif isinstance(kind, MappingOf):
+        yield from records_within(kind.value)
+    elif isinstance(kind, Either):
+        for alternative in kind.kinds:
+            yield from records_within(alternative)
 
 
 def described(record: Record, name: str) -> str:
@@ -193,16 +198,17 @@ def run_schema() -> dict[str, Any]:
 
 
 def error_codes() -> str:
-    """Return the list of all errors, as Markdown."""
-    parts = [CODES_HEAD]
+    """Return the tables of all errors, as Markdown. Codes with the same page share a row."""
+    tables = []
     for letter, audience in AUDIENCES.items():
-        rows = [
-            f"| [{code}]({PAGE.format(file_name(code))}) | {title(code)} |"
-            for code in codes()
-            if code[4] == letter
-        ]
-        parts.append(f"\n## {audience}\n\n| code | meaning |\n|---|---|\n" + "\n".join(rows) + "\n")
-    return "".join(parts)
+        links_by_title: dict[str, list[str]] = {}
+        for code in codes():
+            if code[4] == letter:
+                link = f"[{code}]({PAGE.format(file_name(code))})"
+                links_by_title.setdefault(title(code), []).append(link)
+        rows = "".join(f"| {', '.join(links)} | {meaning} |\n" for meaning, links in links_by_title.items())
+        tables.append(f"### {audience}\n\n| code | meaning |\n|---|---|\n{rows}")
+    return "\n".join(tables)
 
 
 def declared(cls: type) -> dict[str, str]:
@@ -262,24 +268,29 @@ def with_block(name: str, lines: Iterable[str]) -> dict[Path, str]:
     return {path: before + begin + "".join(f"{indent}{line}\n" for line in lines) + after}
 
 
-def with_features() -> str:
-    """Return the page on architectures, with the table of the options that each one supports."""
+def feature_table() -> str:
+    """Return the table of the options that each architecture supports."""
     rows = [["option", "name in `supports`", *(f"`{name}`" for name in ARCHITECTURES)]]
     rows.append(["---"] * len(rows[0]))
     for name, text in FEATURES.items():
         works = ["yes" if is_supported(each, name) else "" for each in ARCHITECTURES.values()]
         rows.append([text, f"`{name}`", *works])
-    table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
-    page = (DOCS / "methods/architectures.md").read_text(encoding="utf-8")
-    return re.sub(r"(?s)(<!-- begin of .*?\n).*(<!-- end of )", lambda at: f"{at[1]}\n{table}\n{at[2]}", page)
+    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def with_tables(name: str, tables: str) -> dict[Path, str]:
+    """Return a page of the manual with these tables between its marks `begin of` and `end of`."""
+    page = (DOCS / name).read_text(encoding="utf-8")
+    marked = re.compile(r"(?s)(<!-- begin of .*?\n).*(<!-- end of )")
+    return {DOCS / name: marked.sub(lambda marks: f"{marks[1]}\n{tables}\n{marks[2]}", page)}
 
 
 def files() -> dict[Path, str]:
     """Return the content of each generated file."""
     return {
         DOCS / "reference/keys.md": keys(),
-        DOCS / "reference/codes.md": error_codes(),
-        DOCS / "methods/architectures.md": with_features(),
+        **with_tables("reference/troubleshooting.md", error_codes()),
+        **with_tables("methods/architectures.md", feature_table()),
         **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from roleml.cli import batch, completion, data, predict, run, runs, show, simulate, stats, train, worker
+from roleml.cli import help as help_command
 from roleml.cli.broker import command as broker
 from roleml.cli.check import command as check
 from roleml.cli.command import INTERRUPTED, notes
@@ -62,6 +63,7 @@ COMMANDS = [
     prometheus,
     doctor,
     broker,
+    help_command,
     explain,
     completion,
 ]
@@ -74,7 +76,7 @@ GROUPS = {
     "actors on a RabbitMQ broker": "broker run batch worker doctor",
     "running actors": "status top logs tail call record prometheus",
     "standing devices and their hub": "hub join devices submit watch stop fetch key ui",
-    "help": "explain completion",
+    "help": "help explain completion",
 }
 
 DESCRIPTION = "Run, check and observe distributed machine learning applications."
@@ -134,7 +136,7 @@ def parser() -> argparse.ArgumentParser:
     for command in COMMANDS:
         command.register(commands)
     root.description = f"{DESCRIPTION}\n\n{commands.overview()}"
-    root.set_defaults(root_parser=root)  # for `completion`
+    root.set_defaults(root_parser=root)  # for `completion` and `help`
     return root
 
 

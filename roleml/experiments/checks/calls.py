@@ -25,9 +25,10 @@ def calls_of(cls: type[Role]) -> set[tuple[str, str]]:
 
     Names must be literals or constants, as in `self.call("server", "register")`. Targets may also be members
     of such a relationship, in a variable of the same method. Computed names are not found, and neither are
-    calls without source code.
+    calls without source code. A class can list such pairs in its attribute `indirect_calls`.
     """
-    return {call for call in _all_calls(cls) if call is not None}
+    found = {call for call in _all_calls(cls) if call is not None}
+    return found.union(getattr(cls, "indirect_calls", ()))
 
 
 def has_computed_calls(cls: type[Role]) -> bool:
