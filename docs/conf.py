@@ -17,7 +17,13 @@ from roleml.cli.main import main
 
 ROOT = Path(__file__).parent.parent
 #: the pages outside of docs/ that the manual links to, and their pictures
-BESIDE_PROGRAMS = ["CHANGELOG.md", "examples/**/README.md", "examples/*/*.png", "b*/README.md", "tests/faults/RESULTS.md"]
+BESIDE_PROGRAMS = [
+    "CHANGELOG.md",
+    "examples/**/README.md",
+    "examples/*/*.png",
+    "b*/README.md",
+    "tests/faults/RESULTS.md",
+]
 
 project = "RoleML"
 default_role = "code"  # `names` in docstrings
@@ -76,7 +82,7 @@ def help_of(*command):
 
 
 def draw_diagram(app, diagram):
-    """Draw a Mermaid diagram as an SVG file, unless an earlier build has. Return the Markdown that shows it."""
+    """Draw a Mermaid diagram, unless an earlier build has. Return the Markdown that shows the image."""
     name = f"repository/diagram-{hashlib.sha256(diagram.encode()).hexdigest()[:12]}.svg"
     file = Path(app.srcdir, name)
     if not file.exists():

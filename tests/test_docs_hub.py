@@ -13,9 +13,9 @@ import pytest
 
 from roleml.cli.main import main
 from roleml.hub.site_rules.site_record import SiteRecord
-from roleml.messaging.rabbitmq.private.node import Node
 from tests.actors import wait_until
 from tests.broker.fixtures import vhost_on
+from tests.broker.node import Node
 from tests.manual import DOCS, command_lines, is_run, prepare
 from tests.programs import Program
 
@@ -75,8 +75,10 @@ def wait_for_offer(folder: Path, number: int) -> None:
 @pytest.mark.broker
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("warm_starts")
-def test_a_study_follows_the_manual(reader: Reader, managed_node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    reader.run("hub init", "--management", f"http://127.0.0.1:{managed_node.ports.management}")
+def test_a_study_follows_the_manual(
+    reader: Reader, managed_node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader.run("hub init", "--management", f"http://127.0.0.1:{managed_node.management_port}")
     reader.start("hub study/hub.yaml")
     north = reader.start("join study/north")
     south = reader.start("join study/south")

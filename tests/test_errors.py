@@ -274,5 +274,7 @@ def test_explain_prints_the_page_or_lists_all(capsys: pytest.CaptureFixture[str]
 
 
 def test_the_manual_lists_all_pages() -> None:
-    listed = re.findall(r"\[(RML-[A-Z]\d{3})\]\(", (ROOT / "docs/reference/troubleshooting.md").read_text("utf-8"))
+    listed = re.findall(
+        r"\[(RML-[A-Z]\d{3})\]\(", (ROOT / "docs/reference/troubleshooting.md").read_text("utf-8")
+    )
     assert sorted(listed) == codes()

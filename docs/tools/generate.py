@@ -71,7 +71,7 @@ SECTIONS = [
     ("A list of actors", "The top level of a file that lists complete actors.", LIST),
     (
         "A run",
-        "The top level of a [run configuration](../deploy/conductor.md#the-run-configuration).",
+        "The top level of a [run configuration](files.md#the-run-configuration).",
         TEMPLATE,
     ),
     (
@@ -92,7 +92,11 @@ SECTIONS = [
         SECTION,
     ),
     ("A sweep", "The section `sweep` of a file for a [search](../experiment/sweeps.md#search).", SWEEP),
-    ("A simulated device", "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.", DEVICE),
+    (
+        "A simulated device",
+        "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.",
+        DEVICE,
+    ),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
     ("A site", "The file of [`roleml join`](../deploy/site-owner.md).", DEVICE_FILE),
     (

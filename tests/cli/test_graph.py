@@ -16,6 +16,7 @@ from roleml.cli.main import main
 from roleml.experiments.checks.calls import calls_of, has_computed_calls
 from roleml.experiments.checks.files import read
 from roleml.experiments.checks.topology import Topology
+from roleml.library.architectures import ARCHITECTURES
 from roleml.runs.topology import Edge
 from tests.cli.graph_roles import Asks, Listens, Silent
 
@@ -148,6 +149,22 @@ def test_mistakes_are_reported_and_the_rest_is_drawn(
 def test_every_example_can_be_drawn(example: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["graph", str(example), "-f", "mermaid"]) == 0
     assert re.search(" (-->|==>) ", capsys.readouterr().out), "no actors are connected"
+
+
+@pytest.mark.parametrize("architecture", ARCHITECTURES)
+def test_each_architecture_is_drawn_with_calls_of_channels_that_exist(
+    architecture: str, config: Path
+) -> None:
+    config.write_text(f"federated: {{model: mlp, data: digits, clients: 4, architecture: {architecture}}}")
+    actors = read(str(config)).actors
+    assert "train2" in draw.text(Topology.of(actors))
+    for actor in actors.values():
+        for role in actor.roles.values():
+            for relationship, channel in getattr(role.cls, "indirect_calls", ()):
+                members = [member.instance for member in actor.members(relationship)]
+                for actor_name, role_name in members or [(actor.name, relationship)]:
+                    callee = actors[actor_name].roles[role_name].cls
+                    assert channel in {*callee.services, *callee.tasks}
 
 
 def report(actor: str, **told: Any) -> dict[str, Any]:

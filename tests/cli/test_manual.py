@@ -24,7 +24,9 @@ def test_every_command_is_in_the_manual(capsys: pytest.CaptureFixture[str]) -> N
 @pytest.mark.parametrize(
     ("command", "code"), [("", 0), ("train", 0), ("hub init", 0), ("broker up", 0), ("trian", 2)]
 )
-def test_help_prints_the_same_as_the_flag(command: str, code: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_prints_the_same_as_the_flag(
+    command: str, code: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit):
         main([*command.split(), "--help"])
     expected = capsys.readouterr()

@@ -6,7 +6,7 @@ Nguyen et al., "Federated Learning with Buffered Asynchronous Aggregation", AIST
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Annotated, Any, Literal
 
@@ -114,6 +114,8 @@ class Async(Architecture):
 
 class BufferedServer(Coordinator):
     """FedBuff's server. Clients train on while it steps, and while it tests."""
+
+    indirect_calls: Sequence[tuple[str, str]] = (("client", "train2"),)
 
     def __init__(
         self,

@@ -48,6 +48,8 @@ PEER = "peer"
 class Peer(Role):
     """A peer. The role `trainer` of its actor trains its model. The relationship `peer` has the others."""
 
+    indirect_calls: Sequence[tuple[str, str]] = (("peer", "send-offer"), ("peer", "deliver"))
+
     honours = ("min_count", "columns", "requires", "epsilon")
     """All rules of a site: a peer reads no data, and gets only what its trainer sends to any other caller."""
 
@@ -269,6 +271,8 @@ class Peer(Role):
 
 class GossipObserver(Observer):
     """The clock and the record of the relationship `peer`. It takes no part in the learning."""
+
+    indirect_calls: Sequence[tuple[str, str]] = (("peer", "train"), ("peer", "mix"), ("peer", "take-turn"))
 
     def __init__(
         self,

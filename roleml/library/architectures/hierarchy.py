@@ -54,6 +54,8 @@ def _deadlines_for(rounds: int, levels: int, *, secure: bool) -> int:
 class EdgeAggregator(Role):
     """An aggregator of the relationship `client`, or of others in the relationship `aggregator`."""
 
+    indirect_calls: Sequence[tuple[str, str]] = (("client", "train2"),)
+
     asks_only_pools = True
 
     def __init__(
@@ -213,6 +215,8 @@ class EdgeAggregator(Role):
 
 class Root(Coordinator):
     """The top of a hierarchy. It merges the relationship `aggregator`, and calls the clients only to test."""
+
+    indirect_calls: Sequence[tuple[str, str]] = (("aggregator", "train2"),)
 
     asks_only_pools = True
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
@@ -14,6 +15,8 @@ from roleml.shared.errors import option_error
 
 class LocalObserver(Observer):
     """An observer that lets each client continue with its own model."""
+
+    indirect_calls: Sequence[tuple[str, str]] = (("client", "train2"),)
 
     asks_only_pools = True
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
@@ -13,6 +14,8 @@ from roleml.shared.accounting.scopes import measuring
 
 class PooledCoordinator(Coordinator):
     """A coordinator whose only trainer is the member of the relationship `pool`. The clients only test."""
+
+    indirect_calls: Sequence[tuple[str, str]] = (("pool", "train2"),)
 
     asks_only_pools = True
 

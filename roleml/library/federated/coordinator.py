@@ -43,6 +43,16 @@ class FLCoordinator(BaseCoordinator):
     is not merged. `BaseCoordinator` tests the models, and saves checkpoints with all roles of the server.
     """
 
+    indirect_calls: Sequence[tuple[str, str]] = (
+        ("client-selector", "select-client"),
+        ("configurator", "configure"),
+        ("client", "train2"),
+        ("aggregator", "begin"),
+        ("aggregator", "add"),
+        ("aggregator", "merge"),
+    )
+    """The relationship and channel of the main calls that its helpers make, for `roleml graph`."""
+
     asks_only_pools = True
     """True if this very class reaches clients only through a `ClientPool`, and ignores their events.
     In a simulation, a group trainer may then stand for them.
