@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from roleml.cli.progress.live import SPARKS
@@ -21,9 +22,11 @@ from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
+from tests.broker.node import Node
 from tests.cli.test_broker_up import port_for_both
 from tests.manual import (
     DOCS,
+    code_blocks,
     command_lines,
     commands_to_run,
     prepare,
@@ -92,13 +95,39 @@ class Terminal:
             self._process.wait()
 
 
-@pytest.fixture
-def tree(tmp_path: Path) -> Path:
-    """A copy of the repository, with a virtual environment that uses the installed packages."""
-    folder = tmp_path / "roleml"
+def copy_repository(folder: Path) -> Path:
+    """Copy what a fresh clone needs to run RoleML into a new folder, and return that folder."""
     leave = shutil.ignore_patterns(".*", "__pycache__", "runs", "results", "_build", "*.egg-info", "tests")
     shutil.copytree(ROOT, folder, ignore=leave)
     shutil.copytree(ROOT / "roleml/runs", folder / "roleml/runs", ignore=leave)  # a package, not results
+    return folder
+
+
+@pytest.mark.slow
+def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_path: Path) -> None:
+    """This test installs from the package index, as a newcomer does."""
+    clone = copy_repository(tmp_path / "clone")
+    write_named_blocks(clone, README)
+    (clone / "page.py").write_text("\n".join(code_blocks(README, "python")), encoding="utf-8")
+    demo, _ = commands("a fresh clone")
+    script = ["unset PYTHONPATH PYTHONDONTWRITEBYTECODE VENV VERSIONS", demo, "source .venv/bin/activate"]
+    script += ["python page.py", *commands_to_run(README)]
+    # Without a broker, a site can only print its service. Its signing keys need the same package as a user's.
+    script += ["roleml join --broker amqp://north@broker.example/study --systemd", "roleml key alice"]
+    said = type_in(clone, script, PYTHON=sys.executable)
+
+    assert not list(clone.glob(".venv/lib/*/site-packages/torch"))
+    assert f"ExecStart={clone}/.venv/" in said
+    (summary,) = code_blocks(README, "text")
+    shown = {*summary.splitlines(), *shown_output(README, "roleml simulate hello.yaml")}
+    assert shown - {"..."} <= set(said.splitlines()), said
+    assert "epsilon 8 is spent" in said
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    """A copy of the repository, with a virtual environment that uses the installed packages."""
+    folder = copy_repository(tmp_path / "roleml")
     programs = folder / ".venv" / "bin"
     programs.mkdir(parents=True)
     for name, command in {"python": "", "hatchling": "-m hatchling", "roleml": "-m roleml"}.items():
@@ -258,6 +287,47 @@ def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, br
         with Program(tmp_path, *client2.split(), ROLEML_BROKER=broker_url, AGAIN="yes"):
             run.line_with("client1/trainer has finished round 100")
     assert "round 51" not in run.text
+
+
+@pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
+def test_the_tutorial_trains_its_model_at_two_sites(tmp_path: Path, managed_node: Node) -> None:
+    laptop = tmp_path / "laptop"
+    laptop.mkdir()
+    write_named_blocks(laptop, DOCS / "get-started/tutorial.md")
+    key, init, trust, hub, *rest = broker_commands("get-started/tutorial.md")
+    join_north, join_south, login, submit, read, approve_north, approve_south, *finish = rest
+    init += f" --management http://127.0.0.1:{managed_node.management_port}"
+    broker = managed_node.url(managed_node.admin, managed_node.admin)
+    type_in(laptop, ["python make_data.py", key, init, trust], ROLEML_BROKER=broker)
+
+    # As on machines of their own, the sites have only their invitations and their data.
+    north = tmp_path / "north"
+    south = tmp_path / "south"
+    for site in (north, south):
+        (site / "study").mkdir(parents=True)
+        for name in (f"study/{site.name}.invitation", f"{site.name}.npz"):
+            (laptop / name).rename(site / name)
+
+    with ExitStack() as stack:
+        programs = []
+        for folder, command in ((laptop, hub), (north, join_north), (south, join_south)):
+            program = stack.enter_context(Program(folder, *command.split()))
+            stack.callback(program.end)
+            stack.callback(program.terminate)  # unlike a kill, this also ends the processes of its runs
+            programs.append(program)
+        for program in programs[1:]:
+            program.line_with("stands by")
+        type_in(laptop, [login, submit])
+        for program in programs[1:]:
+            program.line_with("approv")
+        assert "network.Net" in type_in(north, [read, approve_north])
+        type_in(south, [approve_south])
+        said = type_in(laptop, [login, *finish])
+
+    predicted = [int(digit) for digit in re.findall(r"(?m)^\d+,(\d)$", said)]
+    with np.load(laptop / "sample.npz") as sample:
+        assert np.mean(sample["y"] == predicted) > 0.85, said
 
 
 def connections(api: ManagementAPI) -> list[str]:

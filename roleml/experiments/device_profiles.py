@@ -54,7 +54,7 @@ SeededNoiseKey = Annotated[
     ),
 ]
 
-# The manual has the sources of these figures, in the section "Ready devices" of faster-simulations.md.
+# The networks are assumptions. The sources of the other figures are in docs/experiment/virtual-clock.md.
 _MOBILE = {"up_mbps": 11, "down_mbps": 36, "latency_ms": 20}
 _BROADBAND = {"up_mbps": 46, "down_mbps": 86, "latency_ms": 10}
 

@@ -58,7 +58,7 @@ def test_a_machine_can_require_a_higher_threshold(host: Host, monkeypatch: pytes
 
 
 def test_the_thresholds_in_the_manual_are_those_of_the_protocol() -> None:
-    page = (Path(__file__).parents[3] / "docs/methods/differential-privacy.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/methods/secure-aggregation.md").read_text(encoding="utf-8")
     for n in (3, 4, 5, 6, 7, 10, 20):
         default, higher = least_threshold(n), 2 * n // 3 + 1
         numbers = (n, *(each for t in (default, higher) for each in (t, n - t, 2 * t - n - 1)))
