@@ -96,8 +96,8 @@ class Terminal:
 
 
 def copy_repository(folder: Path) -> Path:
-    """Copy what a fresh clone needs to run RoleML into a new folder, and return that folder."""
-    leave = shutil.ignore_patterns(".*", "__pycache__", "runs", "results", "_build", "*.egg-info", "tests")
+    """Copy the repository without its results and caches into a new folder, and return that folder."""
+    leave = shutil.ignore_patterns(".*", "__pycache__", "runs", "results", "_build", "*.egg-info")
     shutil.copytree(ROOT, folder, ignore=leave)
     shutil.copytree(ROOT / "roleml/runs", folder / "roleml/runs", ignore=leave)  # a package, not results
     return folder
@@ -325,7 +325,7 @@ def test_the_tutorial_trains_its_model_at_two_sites(tmp_path: Path, managed_node
         type_in(south, [approve_south])
         said = type_in(laptop, [login, *finish])
 
-    predicted = [int(digit) for digit in re.findall(r"(?m)^\d+,(\d)$", said)]
+    predicted = [int(digit) for digit in re.findall(r"(?m)^sample\.npz,\d+,(\d)$", said)]
     with np.load(laptop / "sample.npz") as sample:
         assert np.mean(sample["y"] == predicted) > 0.85, said
 
