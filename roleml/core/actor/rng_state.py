@@ -10,7 +10,7 @@ import threading
 import time
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -25,7 +25,7 @@ IDLE_SHARE, IDLE_S = 0.03, 5.0
 _in_use = threading.RLock()
 #: the registry of `seeded_as`
 _seed_names: dict[str, str] = {}
-_within: ContextVar[bool] = ContextVar("roleml_seeded", default=False)
+_seeded_hold: ContextVar[Hold | None] = ContextVar("roleml_seeded", default=None)
 
 
 def capture() -> dict[str, Any]:
@@ -114,19 +114,26 @@ def exclusive() -> Iterator[bool]:
         with around_waits(_kept):
             yield True
         return
+    is_alone = _acquire()
+    try:
+        yield is_alone
+    finally:
+        if is_alone:
+            _in_use.release()
+
+
+def _acquire() -> bool:
+    """Wait for the lock of the generators. Warn and return False if its holder has stopped computing."""
     used_s = time.process_time()
     while not _in_use.acquire(timeout=IDLE_S):
-        before_s, used_s = used_s, time.process_time()
+        before_s = used_s
+        used_s = time.process_time()
         if used_s - before_s < IDLE_SHARE * IDLE_S:
             warn_once(
                 logger, "this run may not be reproducible: a model waits while it has the random generators"
             )
-            yield False
-            return
-    try:
-        yield True
-    finally:
-        _in_use.release()
+            return False
+    return True
 
 
 @contextmanager
@@ -147,22 +154,92 @@ def preserved() -> Iterator[bool]:
             restore(before)
 
 
+class Hold:
+    """One thread's exclusive use of the generators, which it may interrupt while it draws no numbers."""
+
+    def __init__(self) -> None:
+        self.thread = threading.current_thread()
+        #: the states that the rest of the process gets back; None while this thread lacks the generators
+        self._outer_states: dict[str, Any] | None = None
+        #: this thread's states, between `lend` and `reclaim`
+        self._own_states: dict[str, Any] | None = None
+
+    def acquire(self) -> bool:
+        """Wait for the generators. Return False if this thread goes on without them: see `exclusive`."""
+        if not _acquire():
+            return False
+        try:
+            self._outer_states = capture()
+        finally:
+            if self._outer_states is None:
+                _in_use.release()
+        return True
+
+    def release(self) -> None:
+        """Give the generators back in the states in which they were acquired."""
+        outer_states = self._outer_states
+        if outer_states is None:
+            return
+        self._outer_states = None
+        try:
+            restore(outer_states)
+        finally:
+            _in_use.release()
+
+    def lend(self) -> None:
+        """Let other threads use the generators. This thread must not use them before `reclaim`."""
+        if self._outer_states is not None:
+            self._own_states = capture()
+            self.release()
+
+    def reclaim(self) -> None:
+        """Wait for the generators if they are lent, and continue this thread's sequences of numbers."""
+        own_states = self._own_states
+        self._own_states = None
+        if own_states is not None and self.acquire():
+            restore(own_states)
+
+
 @contextmanager
 def seeded(text: str) -> Iterator[None]:
-    """Draw the numbers that belong to a text within a block of `preserved`."""
-    with preserved() as alone:
-        if alone:
+    """Draw the numbers that belong to a text within a block, and restore the generators afterwards.
+
+    All threads share the generators, so such blocks run one at a time.
+    """
+    hold = Hold()
+    with ExitStack() as cleanup:
+        if is_clock_virtual():
+            is_alone = cleanup.enter_context(preserved())
+        else:
+            cleanup.callback(hold.release)
+            is_alone = hold.acquire()
+        if is_alone:
             seed(text)
-        token = _within.set(alone)
-        try:
-            yield
-        finally:
-            _within.reset(token)
+        cleanup.callback(_seeded_hold.reset, _seeded_hold.set(hold if is_alone else None))
+        yield
+
+
+def current_hold() -> Hold | None:
+    """Return this thread's hold of the generators within `seeded`. None elsewhere, or on a virtual clock."""
+    hold = _seeded_hold.get()
+    if hold is None or is_clock_virtual() or hold.thread is not threading.current_thread():
+        return None
+    return hold
 
 
 def own_seed() -> int | None:
     """Return a seed for a new generator within `seeded`, and None elsewhere."""
-    return random.getrandbits(64) if _within.get() else None
+    if _seeded_hold.get() is None:
+        return None
+    return random.getrandbits(64)
+
+
+def comparable_states() -> list[Any]:
+    """Return the states of `capture` in a form that can be compared with `==`."""
+    states = capture()
+    on_devices = [state for name in states if name.startswith("torch.") for state in states[name]]
+    parts = [states["random"], states.get("torch"), *on_devices, *states.get("numpy", ())]
+    return [part.tolist() if hasattr(part, "tolist") else part for part in parts]
 
 
 def _accelerators(torch: Any) -> dict[str, Any]:

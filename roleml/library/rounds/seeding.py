@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,8 +23,9 @@ _draws: dict[tuple[Any, ...], bool] = {}
 def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[None]:
     """Seed the global generators for one step of a role, if its actor has a seed.
 
-    Only one thread can use these generators at a time. So the first step of each kind of model runs alone,
-    and later ones run side by side unless it has drawn a number, or the model may begin to draw later.
+    Only one thread can use these generators at a time. So the first step of each kind of model holds
+    them, and later ones do without them unless it has drawn a number, or the model may begin to draw later.
+    The built-in training loops lend them to other threads during each backward pass: see `TrainingSteps`.
     """
     if role.ctx.seeded:
         kind = _training_signature(model, data)
@@ -35,10 +35,13 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
         yield
         return
     with rng_state.seeded(f"{role.ctx.seed}/{role.id}/{step}"):
-        before = _generator_states()
+        if kind in _draws:
+            yield
+            return
+        before = rng_state.comparable_states()
         yield
-        if kind not in _draws:
-            _draws[kind] = _generator_states() != before or _may_draw_later(model)
+        may_draw = rng_state.comparable_states() != before or _may_draw_later(model)
+        _draws.setdefault(kind, may_draw)
 
 
 def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
@@ -80,11 +83,3 @@ def _may_draw_later(model: Any) -> bool:
         return True
     layer_names = {name for layer in layers for name, _ in layer.named_children()}
     return OwnCode(model).may_draw_numbers(layer_names)
-
-
-def _generator_states() -> list[Any]:
-    """Return the states of the global random generators, in a form that can be compared."""
-    states = rng_state.capture()
-    on_devices = [state for name in states if name.startswith("torch.") for state in states[name]]
-    arrays = [states["torch"], *on_devices, *states.get("numpy", ())]
-    return [random.getstate(), *(each.tolist() if hasattr(each, "tolist") else each for each in arrays)]

@@ -11,8 +11,7 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import explain_errors
 from roleml.library.models.torch.batches import MeanLoss, as_batch, clear_gradients, computes_ahead, loss_of
-from roleml.library.models.torch.fast_step import fast_step_function
-from roleml.library.models.torch.loss_terms import backward
+from roleml.library.models.torch.training_steps import TrainingSteps
 
 #: The number of steps whose batches are prepared and copied without a wait for the GPU.
 STEPS_AHEAD = 16
@@ -48,7 +47,7 @@ def _train_epoch(
     previous_batch = None
     is_asynchronous = computes_ahead(device)
     unread: list[tuple[torch.Tensor, torch.Tensor]] = []
-    step = fast_step_function(optimizer, device)
+    steps = TrainingSteps(module, optimizer, criterion, device)
     for x, y in data:
         check_cancelled()
         if not len(y):
@@ -56,8 +55,7 @@ def _train_epoch(
         batch = as_batch(module, criterion, x, y, device)
         clear_gradients(optimizer)
         loss, labels = loss_of(module, criterion, *batch, previous_batch)
-        backward(loss, optimizer)
-        step()
+        steps.descend(loss)
         unread.append((loss.detach() if is_asynchronous else loss, labels))
         if not is_asynchronous or len(unread) == STEPS_AHEAD:  # reading a loss waits for the GPU
             _flush_losses(unread, mean)

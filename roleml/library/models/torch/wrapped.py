@@ -31,13 +31,13 @@ from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.copies import copy_error, copy_module
 from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.frozen import training_unfrozen
-from roleml.library.models.torch.loss_terms import backward
 from roleml.library.models.torch.losses import (
     LOSSES,
     CrossEntropyOfProbabilities,
     build_loss,
     resolve_option,
 )
+from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -333,10 +333,10 @@ class ModuleModel(SimpleTorchXYModel):
         """Make one optimiser step per batch, also for dicts or several targets. Return the mean `loss`."""
         self.module.train()
         mean = MeanLoss(self.criterion)
+        steps = TrainingSteps(self.module, self.optimizer, self.criterion, self.device)
         for batch in data:
             clear_gradients(self.optimizer)
-            backward(self.__forward(batch, mean)[1], self.optimizer)
-            self.optimizer.step()
+            steps.descend(self.__forward(batch, mean)[1])
         return mean.metrics()
 
     def __test_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
