@@ -92,7 +92,7 @@ def test_a_study_follows_the_manual(
     assert submission.end() == 0, submission.text
 
     monkeypatch.setenv(*reader.take("export ")[1].split("="))
-    assert "patients" in reader.run("roleml devices")
+    assert "min_count" in reader.run("roleml devices")
     assert "finished" in reader.run("runs --broker")
     assert "accuracy" in reader.run("watch 2")
     reader.run("fetch 2")

@@ -94,7 +94,7 @@ SECTIONS = [
     ("A sweep", "The section `sweep` of a file for a [search](../experiment/sweeps.md#search).", SWEEP),
     (
         "A simulated device",
-        "A [simulated device](../experiment/faster-simulations.md#devices): an entry of `devices`.",
+        "A [simulated device](../experiment/virtual-clock.md#simulated-devices): an entry of `devices`.",
         DEVICE,
     ),
     ("A fleet", "The section `fleet` of a run, for `roleml submit`.", FLEET),
