@@ -28,7 +28,7 @@ SAMPLE_DATA = "python examples/tools/sample_data.py"
 #: Why a command is not run -> a pattern for the page's name and the command. All other commands are run.
 NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
-    "runs the tests or the benchmarks": r": (make unit|make bench|make papers|python benchmarks/steps)",
+    "runs the tests or the benchmarks": r": (make unit|make bench|make papers)",
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
     "needs Slurm": r"^cluster\.md: ",
     "downloads a model": r"^fine-tuning\.md: roleml train ",

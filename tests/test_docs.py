@@ -235,7 +235,7 @@ def test_every_command_in_the_manual_is_valid() -> None:
     for page in PAGES:
         for words in commands_of(page):
             program, *arguments = words
-            if "--help" in arguments:
+            if "--help" in arguments or arguments[:1] == ["help"]:
                 continue  # ends the program; the page's own test runs it
             if program.endswith("roleml"):
                 parser().parse_args(arguments)  # ends the test with an error message
@@ -317,6 +317,7 @@ def test_every_page_is_in_the_table_of_contents() -> None:
         for block in code_blocks(page, "{toctree}")
         for line in block.splitlines()
     }
+    listed.remove(DOCS / "repository/CHANGELOG.md")  # a copy that `make docs` makes
     assert {*MANUAL, *API_PAGES} - {DOCS / "index.md"} == {page for page in listed if page.exists()}
 
 
@@ -369,7 +370,7 @@ def test_the_page_of_environment_variables_has_those_of_the_source() -> None:
 
 #: A sign that an example needs a package that `make demo` lacks -> the names of packages or extras with it.
 HEAVY_PACKAGES = {
-    r"(import|from) torch|torchrun": "torch|lightning|lora|records|vision",
+    r"(import|from) torch|torchrun|torch\.nn": "torch|lightning|lora|records|vision",
     r"(import|from) pandas": "pandas",
     r"(import|from) lightning": "lightning",
     r"(import|from) keras": "keras",

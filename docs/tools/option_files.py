@@ -47,6 +47,8 @@ and type checkers find wrong names and types. Both functions also take `output`,
 `roleml compare` treats runs as repetitions if they differ only in their seed, or in options that are marked
 *not compared*. With `hub`, a run takes place [on real sites](../deploy/from-python.md), and a note names its
 options that are marked *only simulated*.
+
+The examples that use PyTorch need the extra `torch`.
 """
 
 TRAINING_EXAMPLES = {
