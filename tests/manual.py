@@ -30,7 +30,7 @@ NOT_RUN = {
     "installs": r": (python3 -m venv|source \.venv|pip install|sudo )",
     "runs the tests or the benchmarks": r": (make unit|make bench|make papers)",
     "needs Fashion-MNIST, and a quarter of an hour": r"^architectures\.md: roleml \w+ \S*fashion",
-    "needs Slurm": r"^cluster\.md: ",
+    "needs Slurm": r"^sweeps\.md: .* --launcher ",
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the reader's broker with TLS": r": roleml hub init .*@broker\.example",
@@ -41,12 +41,11 @@ NOT_RUN = {
 SHORTER = {
     r"(sweep examples/drift/.*),scaffold,.*": r"\1' --seeds 1 --set num_epochs=1 -c 'start --num_rounds 1'",
     r"(examples/updates/.*updates=\[\w*\]),.*(,\[delta.*)": r"\1\2 -c 'call coordinator run num_rounds=1'",
-    r"(sweep examples/fedavg/.*)": r"\1 --seeds 1 -c 'start --num_rounds 2'",
     r"(sweep \S*stragglers\.yaml --set architecture=)\S*,(\w+ .*)": r"\1\2 --seeds 1 --set rounds=2",
     r"(sweep \S*offline\.yaml) .*": r"\1 --set architecture=async --set clients=10 --set rounds=2",
-    r"(sweep study\.yaml .*)": r"\1 --set rounds=2",
+    r"(sweep training\.yaml .*)": r"\1 --seeds 1 --set rounds=2",
     r"(ddp\.py --launcher .)torchrun(.*) --clients 2": r"\1python -m torch.distributed.run\2 --clients 1",
-    r"(simulate study\.yaml)$": r"\1 --set rounds=2",
+    r"(simulate training\.yaml)$": r"\1 --set rounds=2",
     r"(simulate examples/gossip/.*)": r"\1 -c 'start --num_rounds 2'",
 }
 #: The commands that a page shows for their failure.

@@ -131,12 +131,12 @@ OF_OTHERS = {
     "read_csv",
     "requires_grad_",
 }
-WITH_CODE = [page for page in PAGES if code_blocks(page, "python")]
+#: test_readme.py runs the README's examples, in the environment of `make demo`.
+WITH_CODE = [page for page in MANUAL if code_blocks(page, "python")]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
-WITH_COMMANDS = [page for page in PAGES if commands_to_run(page) and page.name != "security.md"]
+WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
 #: The commands whose output on a page must be the real one.
 SHOWN = {
-    "README.md": ["roleml simulate hello.yaml"],
     "testing.md": ["roleml sweep bank.yaml"],
     "first-roles.md": ["roleml simulate screening.yaml"],
     "tables.md": ["roleml stats examples/clinics"],
@@ -150,6 +150,7 @@ PRINTS = {
     "testing.md": [r"2 passed", r"1 of 2 runs failed"],
     "concepts.md": [r"train2"],
     "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
+    "read-a-run.md": [r"client3 decided 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
 }
 
@@ -166,24 +167,13 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
     code, said = run_program(tmp_path, "page", PYTHONWARNINGS="error")
     assert code == 0, said
-    if page.name == "README.md":
-        (shown,) = code_blocks(page, "text")
-        assert set(shown.splitlines()) - {"..."} <= set(said.splitlines()), said
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
 @pytest.mark.usefixtures("warm_starts")
 def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
-    if page.name == "coming-from-flower.md":  # the reader's script: the page without its call of `train`
-        script = re.sub(r"(?m)^run = .*", "", program_of(page))
-        (tmp_path / "train.py").write_text(script, encoding="utf-8")
-    lines = [  # the id of a run is that of one of the reader's runs
-        re.sub(r"^roleml logs [0-9a-f]{4}$", "roleml logs last", line) for line in commands_to_run(page)
-    ]
-    if page.name == "differential-privacy.md":  # the reader's configurations
-        lines = [line.replace("server.yaml clients.yaml", "examples/fedavg/config.yaml") for line in lines]
-    said = type_in(tmp_path, lines)
+    said = type_in(tmp_path, commands_to_run(page))
     for pattern in PRINTS.get(page.name, []):
         assert re.search(pattern, said), said
     for command in SHOWN.get(page.name, []):
