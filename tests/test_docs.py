@@ -130,6 +130,7 @@ OF_OTHERS = {
     "rand",
     "read_csv",
     "requires_grad_",
+    "today",
 }
 #: test_readme.py runs the README's examples, in the environment of `make demo`.
 WITH_CODE = [page for page in MANUAL if code_blocks(page, "python")]
