@@ -140,6 +140,12 @@ class ElasticPool:
         """True while jobs are queued that will compute one after the other."""
         return self._limit == 1 and bool(self._queued)
 
+    @property
+    def exceeds_limit(self) -> bool:
+        """True while more jobs compute than the limit allows, as after it was lowered."""
+        limit = self._limit
+        return limit is not None and len(self._computing) > limit
+
     def submit(self, job: Work) -> None:
         """Run a job at once."""
         with self._lock:

@@ -129,8 +129,8 @@ def with_client_model(**arguments):
 
 
 def sharing_clients(group):
-    clients = [group.client(f"client{number + 1}") for number in range(CLIENTS)]
-    return sum(each.borrowers["trainer"].state() is not None for each in clients)
+    clients = [group.roster.get_or_create(f"client{number + 1}") for number in range(CLIENTS)]
+    return sum(not each.borrowers["trainer"].owns_model for each in clients)
 
 
 @pytest.mark.parametrize(
@@ -274,8 +274,8 @@ class Initialising(EpochTrainer):
 def test_a_declared_initializer_runs_for_each_client(groups):
     config = configuration()
     config["roles"]["client.*"]["trainer"]["class"] = Initialising
-    simulate(config)
-    assert groups
+    assert simulate(config).why_separate == "client1/trainer (Initialising) is a trainer of your own"
+    assert not groups
     assert len(MADE) == CLIENTS
 
 

@@ -11,7 +11,7 @@ import torch
 
 from roleml import federated
 from roleml.library.algorithms import Algorithm
-from roleml.simulation.groups.states import State, States
+from roleml.simulation.groups.states import State, StateExporter
 from roleml.simulation.groups.trainer import GroupTrainer
 
 
@@ -40,9 +40,9 @@ def wide() -> torch.nn.Module:
 def test_a_client_tells_its_state_or_why_it_cannot_move(
     options: dict[str, Any], objection: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Watched(States):
-        def of(self, client: Any) -> State:
-            told.append(super().of(client))
+    class Watched(StateExporter):
+        def export(self, client: Any) -> State:
+            told.append(super().export(client))
             return told[-1]
 
     told: list[State] = []

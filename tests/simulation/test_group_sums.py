@@ -13,7 +13,7 @@ import torch
 from roleml import federated
 from roleml.library.mergers.numpy import ArrayDictAverager, ArrayDictSum
 from roleml.simulation import Experiment, run
-from roleml.simulation.groups import work
+from roleml.simulation.groups import backend, loops
 from roleml.simulation.groups.backend import Placement
 
 MERGERS = "roleml.library.mergers"
@@ -96,7 +96,7 @@ def outcome_of(aggregator: Any, clients: int, options: Mapping[str, Any], **sect
 def sums(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Treat the group of this process as a worker, with a reply for each single update. Collect its sums."""
     monkeypatch.setattr(Placement, "away", property(lambda self: set(self.values()), lambda *_: None))
-    monkeypatch.setattr(work, "REPLY_BYTES", 1)
+    monkeypatch.setattr(loops, "REPLY_BYTES", 1)
     added, add_parts = list[Any](), ArrayDictSum.add_parts
     monkeypatch.setattr(ArrayDictSum, "add_parts", lambda self, it: (added.append(it), add_parts(self, it)))
     return added
@@ -144,6 +144,7 @@ def test_sums_of_torch_models_with_statistics_have_the_same_bits(
     summed = weights("summed")
     assert len(sums) == (2 if architecture == "server" else 4)
     monkeypatch.undo()
+    monkeypatch.setattr(backend, "MOST_LOCAL_SUM_BYTES", 0)
     torch.testing.assert_close(summed, weights("single"), rtol=0, atol=0)
 
 

@@ -10,7 +10,6 @@ import threading
 import warnings
 import weakref
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -29,7 +28,8 @@ from roleml.library.rounds.pool import ClientPool
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.shared.executors import shared_pool
 from roleml.simulation import Experiment, run
-from roleml.simulation.groups import trainer, work
+from roleml.simulation.groups import backend, loops, trainer
+from roleml.simulation.groups.tasks import ClientTask
 from roleml.simulation.groups.trainer import GroupTrainer
 from tests.actors import DEADLINE_S
 
@@ -142,9 +142,9 @@ def groups(monkeypatch):
     return found
 
 
-@pytest.mark.parametrize("large_bytes", [work.LARGE_BYTES, 1], ids=["small", "in waves"])
+@pytest.mark.parametrize("large_bytes", [loops.LARGE_BYTES, 1], ids=["small", "in waves"])
 def test_clients_without_a_state_share_one_model(large_bytes, groups, monkeypatch):
-    for module in (work, sharing):
+    for module in (loops, sharing):
         monkeypatch.setattr(module, "LARGE_BYTES", large_bytes)
     config = configuration(evaluate_every=1)
     config["roles"]["client.*"]["trainer"]["impl"]["dataset_test"] = f"{HERE}.batches"
@@ -221,7 +221,7 @@ def test_weights_that_a_task_does_not_replace_stay_with_their_client(role, model
     config["roles"]["client.*"]["trainer"]["class"] = role
     config["roles"]["client.*"]["trainer"]["impl"]["model"] = model
     grouped = simulate(config).result
-    assert groups
+    assert bool(groups) == (role == "epoch")
     assert grouped["weights"] == simulate(config, separate_actors=True).result["weights"]
 
 
@@ -276,8 +276,10 @@ def test_clients_share_an_mlp_unless_their_algorithm_is_an_own_one(algorithm, gr
     client["impl"]["model"], client["impl"]["dataset"]["constructor"] = model, f"{HERE}.arrays"
     client["options"] = {"algorithms": [f"{HERE}.Marking"]}
     assert simulate(config).result["loss"] == simulate(config, separate_actors=True).result["loss"]
-    borrowers = [groups[0].client(f"client{i + 1}").borrowers["trainer"] for i in range(CLIENTS)]
-    assert {each.state() is not None for each in borrowers} == {algorithm == "fedavg"}
+    borrowers = [
+        groups[0].roster.get_or_create(f"client{i + 1}").borrowers["trainer"] for i in range(CLIENTS)
+    ]
+    assert {not each.owns_model for each in borrowers} == {algorithm == "fedavg"}
 
 
 class Scripted(Model):
@@ -296,7 +298,7 @@ def test_a_model_with_a_layer_that_refuses_hooks_trains(groups):
 
 
 def test_only_clients_that_were_asked_are_made(groups, monkeypatch, tmp_path):
-    monkeypatch.setattr(trainer, "FEW", 3)
+    monkeypatch.setattr(trainer, "FEW_CLIENTS", 3)
     config = configuration(clients=40)
     config["roles"]["server"]["coordinator"]["options"]["clients"] = 2
     outcome = simulate(config, tmp_path)
@@ -331,7 +333,7 @@ def test_the_record_has_the_metrics_failures_and_calls_of_each_client(groups, tm
     assert "client3/trainer.train2 raised OSError: no such file" in grouped["warnings"][0]
 
 
-@pytest.mark.parametrize(("reply_bytes", "tasks"), [(work.REPLY_BYTES, {"ask"}), (1, {"ask", "continue"})])
+@pytest.mark.parametrize(("reply_bytes", "tasks"), [(loops.REPLY_BYTES, {"ask"}), (1, {"ask", "continue"})])
 def test_a_round_is_one_task_unless_its_answers_are_large(reply_bytes, tasks, groups, monkeypatch):
     expected, called = simulate(configuration()).result["weights"], []
     call_task = rml.Role.call_task
@@ -341,7 +343,8 @@ def test_a_round_is_one_task_unless_its_answers_are_large(reply_bytes, tasks, gr
         return call_task(role, target, channel, *more, **options)
 
     monkeypatch.setattr(rml.Role, "call_task", counted)
-    monkeypatch.setattr(work, "REPLY_BYTES", reply_bytes)
+    monkeypatch.setattr(backend, "MOST_LOCAL_SUM_BYTES", 0)
+    monkeypatch.setattr(loops, "REPLY_BYTES", reply_bytes)
     assert simulate(configuration()).result["weights"] == expected
     assert (set(called), called.count("ask")) == (tasks, 3)
 
@@ -503,22 +506,22 @@ def test_a_cancelled_call_stops_its_clients(groups):
 
 
 def test_a_call_that_is_cancelled_between_two_waves_ends(monkeypatch):
-    monkeypatch.setattr(work, "LARGE_BYTES", 1)
+    monkeypatch.setattr(loops, "LARGE_BYTES", 1)
     monkeypatch.setattr(shared_pool(), "limit", 1)
     clients = [RoleInstanceID(name, "trainer") for name in "ab"]
-    messages = dict.fromkeys(clients, rml.Message({}, {"update": np.ones(1)}))
-    job = work.Work(lambda _: SimpleNamespace(serve=lambda _: (None, 0)), clients[0], "test", "", messages)
-    begin, caller = job._begin_jobs, threading.Thread(target=job.next_reply, daemon=True)
+    tasks = [ClientTask(clients[0], client, "test", "", rml.Message({}, {}), 8) for client in clients]
+    begun = []
 
-    def cancel_first():
-        if threading.current_thread() is not caller:
-            job.end(0)
-        begin()
+    def cancel_after_task(task, answer, answer_bytes):
+        call.cancel_and_wait(0)
+        return answer, answer_bytes
 
-    job._begin_jobs = cancel_first
+    call = loops.ClientLoops(tasks, lambda task: (begun.append(task), 0), cancel_after_task)
+    caller = threading.Thread(target=call.take_outcomes, daemon=True)
     caller.start()
     caller.join(DEADLINE_S)
     assert not caller.is_alive()
+    assert begun == tasks[:1]
 
 
 def test_a_round_fails_if_all_clients_do(groups):

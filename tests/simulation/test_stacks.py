@@ -16,7 +16,7 @@ from roleml.core.logs import logged_warnings
 from roleml.federated import overview
 from roleml.library.models.torch import train
 from roleml.simulation import Experiment, Outcome, run
-from roleml.simulation.groups import stacked
+from roleml.simulation.groups import stack_member
 
 HERE = Path(__file__).resolve().parent
 TOLERANCE = {"rtol": 1e-5, "atol": 1e-5}
@@ -138,7 +138,7 @@ def test_one_warning_says_why_clients_train_one_after_the_other(
 def test_a_client_with_too_much_data_leaves_its_stack(
     alone: list[None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stacked, "MOST_DATA_BYTES", 5 * 40 * 16)  # 40 samples for each client
+    monkeypatch.setattr(stack_member, "MOST_DATA_BYTES", 5 * 40 * 16)  # 40 samples for each client
     [warning] = compare(alone, data="loader").warnings
     assert "use a smaller stack" in warning
     assert 0 < len(alone) < 60

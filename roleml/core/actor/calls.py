@@ -381,7 +381,7 @@ def find_handler(role: Role, channel: str, kind: str) -> MessageHandler:
     channels = type(role).services if kind == "service" else type(role).tasks
     attribute_name = channels.get(channel)
     if attribute_name is None:
-        raise ChannelNotFoundError(_no_channel(role, channel, kind, channels))
+        raise missing_channel_error(type(role), role.id, channel, kind)
     handler: MessageHandler = getattr(role, attribute_name)
     return handler
 
@@ -414,14 +414,22 @@ def run_handler(
             stats.done(name, channel, began_s)
             return value  # noqa: TRY300  # only errors of the handler itself are caught here
         except (Exception, SystemExit) as e:  # a handler that exits ends neither its actor nor its caller
-            where = f"{RoleInstanceID(*request.target)}.{channel}"
-            if cancellation is not None and cancellation.cancelled:
-                logger.info("%s has ended: %s", where, cancellation)
-            else:
-                stats.failed(name, where, e)
-                logger.debug("%s failed; the caller gets the error", where, exc_info=e)
-                log_failure(e, where)
-            raise of_handler(e, where) from e
+            raise record_failure(stats, RoleInstanceID(*request.target), channel, e) from e
+
+
+def record_failure(
+    stats: HandlerStats, target: RoleInstanceID, channel: str, error: BaseException
+) -> Exception:
+    """Count and log a handler's error, unless its task was cancelled. Return the error for the caller."""
+    where = f"{target}.{channel}"
+    cancellation = current_cancellation.get()
+    if cancellation is not None and cancellation.cancelled:
+        logger.info("%s has ended: %s", where, cancellation)
+    else:
+        stats.failed(target.instance_name, where, error)
+        logger.debug("%s failed; the caller gets the error", where, exc_info=error)
+        log_failure(error, where)
+    return of_handler(error, where)
 
 
 @lru_cache(4096)
@@ -446,8 +454,12 @@ def _not_a_message(error: TypeError, target: RoleInstanceID, channel: str) -> Ex
     return at_caller(CallerError(f"{target}.{channel}: {error}"))
 
 
-def _no_channel(role: Role, channel: str, kind: str, channels: Iterable[str]) -> str:
+def missing_channel_error(cls: type[Role], target: RoleInstanceID, channel: str, kind: str) -> Exception:
+    """Return the error for a call of a `service` or a `task` that the target's class does not have."""
+    channels = {"service": cls.services, "task": cls.tasks}
     other, verb = ("task", "call_task") if kind == "service" else ("service", "call")
-    if channel in (type(role).tasks if other == "task" else type(role).services):
-        return f"{role.id}.{channel} is a {other}, not a {kind}: use {verb}"
-    return f"{role.id} has no {kind} named {channel!r}{did_you_mean(channel, channels)}"
+    if channel in channels[other]:
+        return ChannelNotFoundError(f"{target}.{channel} is a {other}, not a {kind}: use {verb}")
+    return ChannelNotFoundError(
+        f"{target} has no {kind} named {channel!r}{did_you_mean(channel, channels[kind])}"
+    )

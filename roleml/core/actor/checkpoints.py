@@ -18,13 +18,12 @@ import zlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.elements import Elements
+from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.idempotency import Idempotency, TaskName
 from roleml.core.actor.unsaved import Unsaved
-from roleml.core.role.base import Role
 from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
@@ -47,6 +46,21 @@ class CheckpointError(RoleMLError):
     code = "RML-R015"
 
 
+class SavedRole(Protocol):
+    """The part of a `Role` that checkpoints use. If the object is `Stateful`, its state is saved."""
+
+    configured_rounds: int | None
+
+    def quiescent(self) -> contextlib.AbstractContextManager[Any]: ...
+
+
+class SavedElements(Protocol):
+    """The part of `Elements` that checkpoints use."""
+
+    def find(self, name: str, element_name: str) -> ElementInstance[Any] | None: ...
+    def states(self, name: str) -> dict[str, dict[str, Any]]: ...
+
+
 class Checkpoints:
     """The checkpoints of one actor, in ``folder``. Without a folder there are none, and `save` does nothing.
 
@@ -61,8 +75,8 @@ class Checkpoints:
         self,
         folder: str | os.PathLike[str] | None,
         actor: str,
-        roles: Mapping[str, Role],
-        elements: Elements,
+        roles: Mapping[str, SavedRole],
+        elements: SavedElements,
         *,
         resume: bool = False,
     ) -> None:

@@ -117,16 +117,17 @@ class Reports:
         if control is None or role is None:  # it has just ended
             return None
         return {
-            **describe_role(name, role, self.stats, str(control.status.name), control.executing),
+            **describe_role(name, type(role), self.stats, str(control.status.name), control.executing),
             "events": self.sources.emitted(name),
             **({"run": self.runnables.describe(name, role)} if isinstance(role, Runnable) else {}),
         }
 
 
-def describe_role(name: str, role: Role, stats: HandlerStats, status: str, executing: int) -> dict[str, Any]:
+def describe_role(
+    name: str, cls: type[Role], stats: HandlerStats, status: str, executing: int
+) -> dict[str, Any]:
     """Return the entry of a role in a report, without its events."""
     done, failures = stats.of(name)
-    cls = type(role)
     return {
         "class": f"{cls.__module__}.{cls.__qualname__}",
         "status": status,

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
-from roleml.core.role.base import Role
 from roleml.core.role.types import Stateful
 
 logger = logging.getLogger("roleml.actor")
@@ -27,7 +26,7 @@ class Unsaved:
     def __init__(self) -> None:
         self._before: dict[str, dict[str, Any]] = {}
 
-    def watch(self, name: str, role: Role) -> None:
+    def watch(self, name: str, role: object) -> None:
         """Remember the attributes of a role that is about to start."""
         if not isinstance(role, Stateful):
             self._before[name] = {
@@ -35,7 +34,7 @@ class Unsaved:
                 for attribute, value in vars(role).items()
             }
 
-    def warn(self, roles: Mapping[str, Role]) -> None:
+    def warn(self, roles: Mapping[str, object]) -> None:
         """Log the changes that the current checkpoint does not include."""
         for name, before in list(self._before.items()):
             role = roles.get(name)

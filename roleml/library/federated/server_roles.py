@@ -202,7 +202,11 @@ class ServerRoles:
 
     def terms_of_sums(self, tensors: bool) -> Mapping[str, Any] | None:
         """Return how a sum must weight its models, or None if the aggregator needs single ones."""
-        return self.call(AGGREGATOR, "terms-of-sums", {"tensors": tensors}) or None
+        terms = self.call(AGGREGATOR, "terms-of-sums", {"tensors": tensors})
+        if not terms:
+            return None
+        actors = {member.actor_name for member in self.role.ctx.members(AGGREGATOR)}
+        return {**terms, "is_remote": bool(actors - {self.role.profile.name})}
 
     def add_sum(self, weights: Mapping[RoleInstanceID, float], parts: Mapping[str, Any]) -> None:
         """Give the aggregator the exact sum of some models."""

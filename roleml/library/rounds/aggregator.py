@@ -33,7 +33,10 @@ class Aggregator(Protocol):
 class LocalAggregator:
     """An `Aggregator` within the role: an exact mean, or else a `merger` that takes no weights."""
 
-    def __init__(self, optimizer: ServerOptimizer | None, merger: Any, *, weighted: bool) -> None:
+    def __init__(
+        self, optimizer: ServerOptimizer | None, merger: Any, *, weighted: bool, max_weight: float = math.inf
+    ) -> None:
+        self._max_weight = max_weight
         self._optimizer = optimizer
         self.optimizes = optimizer is not None
         self.merger = merger
@@ -56,7 +59,7 @@ class LocalAggregator:
             merger: Any = as_kv_merger(self.merger)
             merger.push(client, update)
             return 1.0
-        weight = weight if self.weighted else 1.0
+        weight = min(weight, self._max_weight) if self.weighted else 1.0
         if weight:
             self.sum.add(update, weight)
             self.weights.append(weight)
@@ -65,7 +68,7 @@ class LocalAggregator:
     def weighting(self) -> float | None:
         """Return the limit for a client's weight, or None if all clients count the same."""
         if self.weighted:
-            return math.inf
+            return self._max_weight
         return None
 
     def add_mean(self, clients: Collection[RoleInstanceID], update: Any) -> None:

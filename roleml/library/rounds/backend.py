@@ -65,7 +65,7 @@ class PoolBackend:
 
         Args:
             arrays: the entries of the model that are averaged.
-            get_terms: returns how a sum must weight the updates, or None if the merger needs single ones.
+            get_terms: returns the terms for `PartialSum.from_terms`, or None if single updates are needed.
         """
         return requests
 
@@ -78,13 +78,20 @@ def backend_of(role: Role) -> PoolBackend:
     return PoolBackend()
 
 
-@dataclass(frozen=True)
+@dataclass
 class Summed:
-    """The placeholder in an answer whose update the backend has checked, and has added to those of others."""
+    """The placeholder for the `update` in all answers that a backend has added to one partial sum."""
 
-    #: the size of the update
-    nbytes: int
-    #: the weight of each client in the sum
-    weights: Mapping[RoleInstanceID, float]
-    #: a list that all these clients share. It has the sum, until the first of them is added.
-    pending: list[Mapping[str, Any]]
+    #: the result of that sum's `to_message`; None once the server has added it to its own sum
+    message: Mapping[str, Any] | None
+
+
+def answers_in_sum(message: Mapping[str, Any]) -> dict[RoleInstanceID, dict[str, Any]]:
+    """Return the answer of each client in a `PartialSum.to_message()`, with a `Summed` as its update."""
+    summed = Summed(message)
+    return {client: {**answer, "update": summed} for client, answer in message["answers"].items()}
+
+
+def is_summed(answer: Any) -> bool:
+    """Return True if a client's answer is one of `answers_in_sum`."""
+    return isinstance(answer, dict) and isinstance(answer.get("update"), Summed)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import copy
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
@@ -44,12 +43,6 @@ from roleml.shared.training_time import pace_training
 
 if TYPE_CHECKING:
     from roleml.library.models.torch.frozen import FrozenRecord
-
-
-trained_ahead: ContextVar[Callable[[LocalTrainer, Any, str], dict[str, Any] | None] | None] = ContextVar(
-    "roleml_trained_ahead", default=None
-)
-"""With stacks, a function that replaces the hook `run` in one task, unless it returns None."""
 
 
 @dataclass(frozen=True)
@@ -156,12 +149,7 @@ class LocalTrainer:
 
         def run(prefix: str) -> dict[str, Any]:
             with nullcontext() if frozen is None else frozen.watching():
-                metrics = None
-                finish = trained_ahead.get()
-                if finish is not None:
-                    metrics = finish(self, model, prefix)
-                if metrics is None:
-                    metrics = self.run(model, data, training, prefix)
+                metrics = self.run(model, data, training, prefix)
             if frozen is not None and sent is not None:
                 self._require_mergeable(frozen.record, algorithm)
             if ends_early:
@@ -400,6 +388,13 @@ def load_params(model: Any, params: Any, names: frozenset[Any]) -> None:
     else:
         own = model.get_params()  # an old value under a second name would replace the new one
         model.set_params({**Entries.of(model).sent(own), **params})
+
+
+def drop_unused_gradients(model: Any, algorithm: Algorithm) -> None:
+    """Free a model's gradients after a round, unless the model or the algorithm trains in its own way."""
+    trains_as_usual = declared(model, "trains_as_usual") and declared(algorithm, "trains_as_usual")
+    if trains_as_usual and declared(model, "can_drop_gradients"):
+        model.drop_gradients()
 
 
 def _fill_missing_entries(

@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 import math
+import uuid
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
+from roleml.core.role.base import Role
 from roleml.core.role.exceptions import HandlerError, RoleInteractionError
 from roleml.core.role.types import Message
+from roleml.library.algorithms import Algorithm
 from roleml.library.compat import declared
 from roleml.library.models.arrays import is_numeric, is_tensor, named
-from roleml.library.models.entries import digest_of, integers_in
+from roleml.library.models.entries import Entries, digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
-from roleml.library.rounds.backend import Summed, backend_of
+from roleml.library.rounds.backend import Summed, backend_of, is_summed
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
 from roleml.library.rounds.compat import count_without_meter
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep, applied_options
+from roleml.library.updates.pipeline import Pipeline
+from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 from roleml.shared.units import some_of
 
@@ -52,6 +57,25 @@ class PartialSum:
         #: the late answers that `round.late_answers` lacks, since it has another one of the same client
         self._repeated: list[Mapping[str, Any]] = []
         self._is_closed = self._is_passed_on = False
+        #: marks the sums that `from_terms` makes for this one, which saves a checksum of the model
+        self._terms_id: str | None = None
+
+    @staticmethod
+    def from_terms(role: Role, params: Any, terms: Mapping[str, Any]) -> PartialSum:
+        """Return an empty sum for a pool's backend, which checks and weights updates like a server's sum.
+
+        `params` are those in the requests, and `terms` come from the server's `summable`. The server's
+        `add_sum` then accepts this sum's `to_message()`.
+        """
+        step = ServerStep(role, Algorithm(), Pipeline(()), late_answers=False)
+        step.entries = Entries(terms["kinds"])
+        if terms["max_weight"] is None:
+            mean = LocalAggregator(None, None, weighted=False)
+        else:
+            mean = LocalAggregator(None, None, weighted=True, max_weight=terms["max_weight"])
+        total = PartialSum(step, Round(0, params, params, Cohort(role, 1, 1, 1, 1), 1), mean)
+        total._fingerprint = [terms["id"]]
+        return total
 
     def begin(self) -> None:
         """Let the aggregator begin a new model. `Aggregation` calls this."""
@@ -104,9 +128,11 @@ class PartialSum:
 
         def get_terms() -> dict[str, Any] | None:
             terms = self._aggregator.terms_of_sums(all(map(is_tensor, arrays.values())))
-            if terms is None:
+            # the account must show the single updates that travel to an aggregator on another actor
+            if terms is None or terms.get("is_remote"):
                 return None
-            return {**terms, "kinds": self._entries.kinds}
+            self._terms_id = self._terms_id or uuid.uuid4().hex
+            return {"id": self._terms_id, "max_weight": terms["max_weight"], "kinds": self._entries.kinds}
 
         return backend_of(self._role).allow_sums(requests, arrays, get_terms)
 
@@ -124,6 +150,9 @@ class PartialSum:
         this = self.round
         client = answer.client
         self._require_open()
+        if is_summed(answer.value):
+            self._add_summed(answer)
+            return True
         if late_weight is None and client in this.answers:
             raise ValueError(
                 f"{client} is in this sum already; ask each client once, or give a 'late_weight'"
@@ -157,11 +186,27 @@ class PartialSum:
             this.answers[client] = rest
         else:
             this.late_answers[client] = rest
-        epochs = answer.message.args.get("num_epochs")
-        if isinstance(epochs, int | float):
-            this.epochs[client] = epochs
+        self._record_epochs(answer)
         if self._step.late_answers:
             this.update_counts[client] += 1
+        self.count += 1
+        return True
+
+    def add_if_valid(self, answer: Answer) -> bool:
+        """Add a new client's answer to a sum of `from_terms`, or return False and leave no trace of it.
+
+        The backend passes a refused answer on to the server, whose `add` records the reason.
+        """
+        this = self.round
+        counted_bytes = (this.nbytes, this.update_nbytes)
+        try:
+            rest = self._take(answer, None)
+        except (ValueError, TypeError):
+            rest = None
+        if rest is None:
+            this.nbytes, this.update_nbytes = counted_bytes
+            return False
+        this.answers[answer.client] = rest
         self.count += 1
         return True
 
@@ -198,11 +243,11 @@ class PartialSum:
         """
         self._require_open()
         this = self.round
-        mean = self._require_plain_mean()
         given: Any = other.to_message() if isinstance(other, PartialSum) else other
         if not isinstance(given, Mapping) or "terms" not in given:
             raise ValueError("this is not a sum; pass a PartialSum, or the result of its 'to_message'")
-        if given["terms"] != self._fingerprint:
+        is_from_own_terms = self._terms_id is not None and given["terms"] == [self._terms_id]
+        if not is_from_own_terms and given["terms"] != self._fingerprint:
             raise ValueError("the sums have different models, algorithms, steps or weights; begin both alike")
         twice = this.answers.keys() & given["answers"].keys()
         if twice:
@@ -211,7 +256,11 @@ class PartialSum:
             raise ValueError("the other sum has late answers; make this Aggregation with 'late_answers=True'")
         if has_nan(given["sum"]) or not all(0 < weight < math.inf for weight in given["weights"]):
             raise ValueError("the other sum has values or weights that are not finite numbers")
-        if given["weights"]:
+        if given["weights"] and is_from_own_terms:  # the aggregator may be a role
+            weights = {client: answer["weight"] for client, answer in given["answers"].items()}
+            self._aggregator.add_sum(weights, given["sum"])
+        elif given["weights"]:
+            mean = self._require_plain_mean()
             mean.sum.add_parts(given["sum"])
             mean.weights += given["weights"]
         for name, value, count in given["votes"]:
@@ -364,8 +413,6 @@ class PartialSum:
     def _take(self, answer: Answer, late_weight: float | None) -> dict[str, Any] | None:
         """Merge an update. Return the rest of the answer, or None if the client has no samples."""
         this = self.round
-        if isinstance(answer.value, Mapping) and isinstance(answer.value.get("update"), Summed):
-            return self._take_summed(answer.client, dict(answer.value))
         update, rest = self._unpack_answer(answer)
         if update is not None:
             if late_weight is not None and CHANGED_FROZEN in rest:
@@ -390,20 +437,20 @@ class PartialSum:
             return rest
         return None
 
-    def _take_summed(self, client: RoleInstanceID, rest: dict[str, Any]) -> dict[str, Any]:
-        """Record an answer whose update the backend has summed. The first such answer brings that sum."""
-        this = self.round
-        summed = rest.pop("update")
-        if summed.pending:
-            self._aggregator.add_sum(summed.weights, summed.pending[0]["parts"])
-            total = summed.pending.pop()
-            for name, value, count in total["votes"]:
-                this.votes.add({name: value}, count)
-            this.forms = integers_in(total["forms"], this.forms)
-        rest["data_size"] = sample_count(rest)
-        count_without_meter(this, rest, more_bytes=summed.nbytes)
-        self._check_training(rest)
-        return {**rest, "weight": summed.weights[client]}
+    def _add_summed(self, answer: Answer) -> None:
+        """Record an answer that is in a backend's sum. The first such answer adds that whole sum."""
+        summed: Summed = answer.value["update"]
+        if summed.message is not None:
+            self.add_sum(summed.message)
+            summed.message = None
+        self.round.lost.discard(answer.client)
+        self._record_epochs(answer)
+
+    def _record_epochs(self, answer: Answer) -> None:
+        """Record in the round how many epochs a client was asked to train."""
+        epochs = answer.message.args.get("num_epochs")
+        if isinstance(epochs, int | float):
+            self.round.epochs[answer.client] = epochs
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:
         """Record and log that a client has failed. Only the first two with the same error get a warning."""

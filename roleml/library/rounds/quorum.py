@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.library.rounds.answers import Answer, Answers
+from roleml.library.rounds.backend import is_summed
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.grouped_sums import GroupedSums
 from roleml.library.rounds.late_answers import LateAnswers
@@ -65,8 +66,9 @@ class Quorum:
             yield answer
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)
+            may_stop = not is_summed(answer.value)  # a sum counts before all its answers have been yielded
             del answer  # with its update, before the next one is decoded
-            if len(this.answers) >= this.enough:
+            if may_stop and len(this.answers) >= this.enough:
                 break
         more = bool(selected) and this.asked.issuperset(selected)
         ends = len(this.answers) >= this.cohort.at_least or not (more or self.answers.missing)

@@ -35,6 +35,63 @@ class HeldTerms:
         self.side: ClientSide | None = None
         self.arrays: Arrays = {}
 
+    def hold(
+        self,
+        client: RoleInstanceID,
+        caller: RoleInstanceID,
+        values: Mapping[str, Any],
+        *,
+        signs: bool,
+        request: Any,
+        threshold: int,
+        bits: int = 64,
+    ) -> Receipt:
+        """Keep a client's values for one sum: see `Summand.hold`. With `signs`, use the machine's keys."""
+        require_cryptography()
+        from roleml.library.secure.client import ClientSide
+        from roleml.library.secure.identity import read_identity
+
+        if bits not in BITS:
+            raise option_error("bits", f"is {bits!r}; write one of {BITS}")
+        threshold = max(threshold, _threshold_of_machine(), floors().threshold)
+        identity = read_identity(Path(os.environ[KEYS]), client.actor_name) if signs else None
+        arrays = checked(values)
+        asked = request_digest([str(caller), request] if identity else None)
+        side = ClientSide(str(client), fields_of(arrays), bits, threshold, identity, asked)
+        with self.lock:
+            check_cancelled()  # a late task must not replace the values of the task that followed it
+            self.caller, self.side, self.arrays = caller, side, arrays
+        return side.receipt
+
+    def answer_phase(self, role: Role, caller: RoleInstanceID, phase: str, request: Mapping[str, Any]) -> Any:
+        """Return a client's message in one phase of the caller's sum, or None if nothing is held for it."""
+        with self.lock:
+            side = self.side
+            if side is None or caller != self.caller:
+                return None
+            phases: dict[str, Any] = {
+                "share": side.share,
+                "mask": partial(side.mask, self.arrays),
+                "confirm": side.confirm,
+                "unmask": side.unmask,
+            }
+            role.require(phase in phases, f"a secure sum has no phase {phase!r}")
+            if phase == "share" and (sites := floors().sites):
+                text = f"its rule 'requires' needs {sites} sites in a secure sum"
+                role.require(len({name.partition("/")[0] for name in request["plan"].keys}) >= sites, text)
+            elif phase == "mask":
+                self.arrays = {}
+            elif phase == "unmask":
+                self.side = None
+            try:
+                return phases[phase](**request)
+            except ForgeryError as error:
+                alarm = Alarm(str(error))
+            except ValueError as error:
+                raise CallerError(f"{role.id} leaves the secure sum: {error}") from error
+        role.logger.error("leaving the secure sum: %s", alarm.text)  # the forger may suppress the answer
+        return alarm
+
 
 #: the released name
 Held = HeldTerms
@@ -51,7 +108,7 @@ class Summand(Role):
     @property
     def has_keys(self) -> bool:
         """True if the machine has signing keys. Its roles should then reveal values only in sums."""
-        return bool(os.environ.get(KEYS))
+        return machine_has_keys()
 
     def hold(
         self,
@@ -77,52 +134,14 @@ class Summand(Role):
             ValueError: a value is not a finite number, the signing keys cannot be read, or `ROLEML_THRESHOLD`
                 is not a number.
         """
-        require_cryptography()
-        from roleml.library.secure.client import ClientSide
-        from roleml.library.secure.identity import read_identity
-
-        if bits not in BITS:
-            raise option_error("bits", f"is {bits!r}; write one of {BITS}")
-        threshold = max(threshold, _threshold_of_machine(), floors().threshold)
-        identity = read_identity(Path(os.environ[KEYS]), self.profile.name) if self.has_keys else None
-        arrays, held = checked(values), self._held()
-        asked = request_digest([str(caller), request] if identity else None)
-        side = ClientSide(str(self.id), fields_of(arrays), bits, threshold, identity, asked)
-        with held.lock:
-            check_cancelled()  # a late task must not replace the values of the task that followed it
-            held.caller, held.side, held.arrays = caller, side, arrays
-        return side.receipt
+        return self._held().hold(
+            self.id, caller, values, signs=self.has_keys, request=request, bits=bits, threshold=threshold
+        )
 
     @Task(expand=True)
     def secure_sum(self, caller: RoleInstanceID, phase: str, **request: Any) -> Any:
         """Take part in a phase of the caller's sum. Return None if nothing is held, as after a restart."""
-        held = self._held()
-        with held.lock:
-            side = held.side
-            if side is None or caller != held.caller:
-                return None
-            phases: dict[str, Any] = {
-                "share": side.share,
-                "mask": partial(side.mask, held.arrays),
-                "confirm": side.confirm,
-                "unmask": side.unmask,
-            }
-            self.require(phase in phases, f"a secure sum has no phase {phase!r}")
-            if phase == "share" and (sites := floors().sites):
-                text = f"its rule 'requires' needs {sites} sites in a secure sum"
-                self.require(len({name.partition("/")[0] for name in request["plan"].keys}) >= sites, text)
-            elif phase == "mask":
-                held.arrays = {}
-            elif phase == "unmask":
-                held.side = None
-            try:
-                return phases[phase](**request)
-            except ForgeryError as error:
-                alarm = Alarm(str(error))
-            except ValueError as error:
-                raise CallerError(f"{self.id} leaves the secure sum: {error}") from error
-        self.logger.error("leaving the secure sum: %s", alarm.text)  # the forger may suppress the answer
-        return alarm
+        return self._held().answer_phase(self, caller, phase, request)
 
     def _held(self) -> HeldTerms:
         return self._own_held
@@ -130,6 +149,11 @@ class Summand(Role):
     @cached_property
     def _own_held(self) -> HeldTerms:
         return HeldTerms()
+
+
+def machine_has_keys() -> bool:
+    """Return True if this machine has signing keys for secure sums."""
+    return bool(os.environ.get(KEYS))
 
 
 def _threshold_of_machine() -> int:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -18,6 +19,9 @@ from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.trainers.local_testing import restoring_model
+
+_Task = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 class LoneTrainer(EpochTrainer):
@@ -50,36 +54,68 @@ class LoneTrainer(EpochTrainer):
         Afterwards, the role has its first weights again.
         """
         self.require_public()
-        progress, aim, model = Progress(), Goal(**goal), self.model()
+        run = LoneRun(rounds, num_epochs, goal, scores, returns_model, changing, schedules)
+        with self.lock:
+            self.current_epoch = -1
+            return run.train(
+                self.model(),
+                lambda options: self._take_part(Request.of(caller, Message(options, {}))),
+                lambda args: self.evaluate(caller, args, {}),  # type: ignore[arg-type]  # as a handler
+                validates=validation_data(self) is not None,
+            )
+
+
+@dataclass(frozen=True)
+class LoneRun:
+    """All rounds of a client that trains alone. The fields are the args of `LoneTrainer.train_alone`."""
+
+    rounds: int
+    num_epochs: int | Sequence[int]
+    goal: Mapping[str, Any]
+    scores: Sequence[str] = ()
+    returns_model: bool = False
+    changing: Sequence[str] = ()
+    schedules: Mapping[str, Any] | None = None
+
+    def train(self, model: Any, train_round: _Task, evaluate: _Task, *, validates: bool) -> dict[str, Any]:
+        """Run the rounds, return the best model or its test, and restore the model's first weights.
+
+        `train_round` and `evaluate` do the work of the tasks `train2` and `evaluate`, given their args.
+        """
+        progress = Progress()
+        goal = Goal(**self.goal)
         frozen = frozen_weights_of(model)
         if frozen is not None:
-            frozen.include(changing)
-        with self.lock, self._model_kept():
-            self.current_epoch = -1
-            while progress.rounds_done < rounds and aim.reached(progress) is None:
+            frozen.include(self.changing)
+        with restoring_model(model):
+            while progress.rounds_done < self.rounds and goal.reached(progress) is None:
                 check_cancelled()
-                options = {ROUND_HINT: progress.rounds_done}
-                # not a `Schedule`, since a message must not name a function to import
-                for name, value in {"num_epochs": num_epochs, **(schedules or {})}.items():
-                    options[name] = value[progress.rounds_done] if isinstance(value, Sequence) else value
-                self._take_part(Request.of(caller, Message(options, {})))
+                train_round(self._options_of_round(progress.rounds_done))
                 if frozen is not None and frozen.record.unreported:  # their first values are lost
                     raise changed_frozen_error(frozen.record.unreported, "a baseline")
                 progress.add(0.0, 0, None)
-                if aim.metric and validation_data(self) and (found := self._measure(caller, scores)):
-                    if _wins_tie(found, progress.best, aim.metric):
+                if goal.metric and validates and (metrics := self._validation_metrics(evaluate)):
+                    if _wins_tie(metrics, progress.best, goal.metric):
                         progress.best = None
-                    aim.record(progress, found, model.get_params())
+                    goal.record(progress, metrics, model.get_params())
             progress.leave_best(model, private=False)
-            if returns_model:
+            if self.returns_model:
                 return {"update": copy.deepcopy(model.get_params())}
-            return self.evaluate(caller, {"part": "test", "scores": scores}, {})  # type: ignore[arg-type]  # as a handler
+            return evaluate({"part": "test", "scores": self.scores})
 
-    def _measure(self, caller: RoleInstanceID, scores: Sequence[str]) -> dict[str, Any]:
-        answer = self.evaluate(caller, {"scores": scores}, {})  # type: ignore[arg-type]  # as a handler
+    def _options_of_round(self, number: int) -> dict[str, Any]:
+        options = {ROUND_HINT: number}
+        # not a `Schedule`, since a message must not name a function to import
+        for name, value in {"num_epochs": self.num_epochs, **(self.schedules or {})}.items():
+            options[name] = value[number] if isinstance(value, Sequence) else value
+        return options
+
+    def _validation_metrics(self, evaluate: _Task) -> dict[str, Any]:
+        answer = evaluate({"scores": self.scores})
         if "tally" not in answer:
             return dict(answer["metrics"])
-        (tally := Tally(scores)).add(answer["tally"])
+        tally = Tally(self.scores)
+        tally.add(answer["tally"])
         return {**answer["metrics"], **tally.scores()}
 
 

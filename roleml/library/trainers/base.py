@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -10,21 +9,19 @@ from functools import cached_property
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, Service, Task
 from roleml.core.role.elements import Element
-from roleml.core.role.types import Stateful
 from roleml.library.compat import declared, validation_data
 from roleml.library.data.bases import IterableDataset
-from roleml.library.data.counting import Passes, count_samples
 from roleml.library.data.views import DatasetViewFactory
-from roleml.library.models.bases import Kind, Testable, TrainableModel
+from roleml.library.models.bases import Kind, TrainableModel
 from roleml.library.models.entries import Entries
-from roleml.library.rounds.current_client import as_client
 from roleml.library.rounds.local_training import load_params, names_of
-from roleml.library.rounds.scores import Tally
-from roleml.library.rounds.uncertainty import has_groups
+from roleml.library.trainers.local_testing import LocalTester, restoring_model
+from roleml.library.trainers.saved_state import params_to_save
+
+SENDS_ONLY_NOISE = "protects its data, and sends nothing but updates with noise"
 
 
 class BaseModelMaintainer(Role):
@@ -61,26 +58,14 @@ class BaseModelMaintainer(Role):
 
     def require_public(self) -> None:
         """Raise CallerError if this role is private."""
-        self.require(
-            not self.private, f"{self.id} protects its data, and sends nothing but updates with noise"
-        )
+        self.require(not self.private, f"{self.id} {SENDS_ONLY_NOISE}")
 
     def quiescent(self) -> AbstractContextManager[Any]:
         return self.lock
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint. Subclasses add everything else that they need to continue."""
-        if not self.model.implemented or isinstance(model := self.model(), Stateful):
-            return {}
-        parts = getattr(model, "__dict__", {}).items()
-        # networks can be called, and their state is in the parameters
-        if lost := [name for name, part in parts if isinstance(part, Stateful) and not callable(part)]:
-            warn_once(
-                self.logger,
-                f"only the parameters of {type(model).__qualname__} are saved, and not {', '.join(lost)}; to "
-                "continue with all of it after a resume, give it the methods state_dict and load_state_dict",
-            )
-        return {"model": copy.deepcopy(model.get_params())}  # they may be the model's own arrays
+        return params_to_save(self.model, self.logger)
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore a state that `state_dict` returned."""
@@ -116,7 +101,7 @@ class BaseModelMaintainer(Role):
         """
         self.require_public()
         with self.lock:
-            metrics = self._test(self.dataset_test)[0]
+            metrics = self.__tester.test(self.dataset_test)[0]
         self._report_test(metrics)
         return metrics
 
@@ -135,40 +120,20 @@ class BaseModelMaintainer(Role):
         `test` has `has_groups` if its samples are not independent, since they were read with `group`.
         """
         self.require_public()
-        self.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
-        validation = None if part else validation_data(self)
-        validates, data = (False, self.dataset_test) if validation is None else (True, validation)
-        answer: dict[str, Any] = {"part": part or "validation"} if part or validates else {}
-        with self.lock, self._tested(update):
-            if data.implemented and count_samples(data()) == 0:
-                return {"data_size": 0, "metrics": {}, **answer}
-            metrics, size = self._test(data)
-            if scores:
-                answer["tally"] = Tally(scores).count(self.model(), data()).to_message()
-            if part == "test" and has_groups(data()):
-                answer["has_groups"] = True
-        self._report_test(metrics)
-        return {"data_size": size, "metrics": metrics if size else {}, **answer}
+        with self.lock:
+            answer, metrics = self.__tester.evaluate(
+                self._tested(update), self.dataset_test, validation_data(self), part, scores
+            )
+        if metrics is not None:
+            self._report_test(metrics)
+        return answer
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         self.test_completed.emit(args=metrics)
 
     @cached_property
-    def _test_passes(self) -> Passes:
-        return Passes()
-
-    def _test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
-        """Return the metrics of the model, and the number of samples."""
-        if not data.implemented:
-            raise TypeError(f"role {self.name!r} cannot test: its element 'dataset-test' is not implemented")
-        model = self.model()
-        if not isinstance(model, Testable):
-            raise TypeError(
-                f"role {self.name!r} cannot test: {type(model).__qualname__} has no method 'test'"
-            )
-        with self._test_passes.over(data()) as dataset, as_client(self, dataset):
-            metrics = model.test(dataset)
-        return metrics, 1 if self._test_passes.samples is None else self._test_passes.samples
+    def __tester(self) -> LocalTester:
+        return LocalTester(self, self.model)
 
     def _receive(self, caller: RoleInstanceID, update: Any) -> frozenset[Any]:
         """Load parameters like `_start_from`, or with `apply_update` if that does more."""
@@ -197,23 +162,6 @@ class BaseModelMaintainer(Role):
         if update is None:
             yield
         else:
-            with self._model_kept():
+            with restoring_model(self.model()):
                 self._start_from(update)
                 yield
-
-    @contextmanager
-    def _model_kept(self) -> Iterator[None]:
-        """Restore the model at the end, including the state of its optimiser if it is `Stateful`."""
-        model = self.model()
-        if isinstance(model, Stateful):
-            state = model.state_dict()
-            try:
-                yield
-            finally:
-                model.load_state_dict(state)
-        else:
-            params = copy.deepcopy(model.get_params())
-            try:
-                yield
-            finally:
-                model.set_params(params)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, ClassVar
@@ -16,12 +15,14 @@ from roleml.library.compat import declared
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import count_samples
 from roleml.library.data.views import DatasetViewFactory
-from roleml.library.rounds.local_training import LocalTrainer, Request
+from roleml.library.rounds.local_training import LocalTrainer, Request, drop_unused_gradients
 from roleml.library.rounds.memory import Memory
 from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.secure.role import HeldTerms
 from roleml.library.trainers.compat import answer_with_own_train
-from roleml.library.trainers.summing import SummingTrainer, for_sum
+from roleml.library.trainers.local_testing import restoring_model
+from roleml.library.trainers.saved_state import restore_shuffling, shuffling_states
+from roleml.library.trainers.summing import SummingTrainer, for_sum, update_for_sum
 
 __all__ = ["EpochTrainer", "FixedTrainingPlanner", "TrainingPlanner"]
 
@@ -37,7 +38,7 @@ class EpochTrainer(SummingTrainer):
     honours: ClassVar[tuple[str, ...]] = ("min_count", "columns", "requires", "epsilon")
     """The rules of a site that this very class keeps. A subclass has to declare them again."""
     trains_in_groups = True
-    """True if this very class only answers tasks and emits events. A simulation needs no actor for it."""
+    """True if this very class only answers tasks and emits events, so it calls no client of a group."""
     reads_gradients = False
     """False if this very class does not use the model's gradients after a round, so they may be freed."""
     counts_its_dataset = True
@@ -76,26 +77,13 @@ class EpochTrainer(SummingTrainer):
         return self.updates.private
 
     def state_dict(self) -> dict[str, Any]:
-        generators = [generator.get_state() for generator in self.__generators()]
+        generators = shuffling_states(self.dataset, self.current_epoch)
         return {**super().state_dict(), **self.__local.state_dict(), "generators": generators}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
         self.__local.load_state_dict(state_dict)
-        if states := state_dict.get("generators"):
-            for generator, state in zip(self.__generators(), states, strict=False):
-                generator.set_state(state)
-
-    def __generators(self) -> list[Any]:
-        """Return the random generators with which a `DataLoader` has shuffled. It does not save them."""
-        utils = sys.modules.get("torch.utils.data")
-        if utils is None or self.current_epoch < 0 or not self.dataset.implemented:
-            return []
-        if not isinstance(loader := self.dataset(), utils.DataLoader):
-            return []
-        users = (loader, loader.sampler, getattr(loader.batch_sampler, "sampler", None))
-        found = (getattr(user, "generator", None) for user in users)
-        return [generator for generator in found if isinstance(generator, sys.modules["torch"].Generator)]
+        restore_shuffling(self.dataset, state_dict.get("generators"))
 
     @Service(expand=True)
     def get_data_size(self, _: RoleInstanceID) -> int:
@@ -178,7 +166,7 @@ class EpochTrainer(SummingTrainer):
             with super()._tested(update):
                 yield
         else:
-            with self._model_kept():
+            with restoring_model(self.model()):
                 self.model().load_state_dict(personal)
                 yield
 
@@ -231,13 +219,8 @@ class _Training(LocalTrainer):
 
     def finish(self, model: Any) -> None:
         """Drop the gradients of parameters that the server replaces, unless some code may still use them."""
-        if (
-            self._role.replaced_params
-            and not declared(self._role, "reads_gradients")
-            and declared(model, "can_drop_gradients")
-            and all(declared(each, "trains_as_usual") for each in (model, self.memory().algorithm))
-        ):
-            model.drop_gradients()
+        if self._role.replaced_params and not declared(self._role, "reads_gradients"):
+            drop_unused_gradients(model, self.memory().algorithm)
 
     def count(self, data: Any) -> int | None:
         return self._role._count_samples()
@@ -249,5 +232,5 @@ class _Training(LocalTrainer):
             return self._role.get_data_size(caller, {}, {})  # type: ignore[call-arg]  # as a handler
 
     def hold(self, request: Request, trained: Any, samples: float, metrics: Mapping[str, Any]) -> Any:
-        settings = [request.num_epochs, request.algorithm, request.updates, request.state, request.options]
-        return self._role._hold_update(request.caller, trained, request.update, samples, metrics, settings)
+        terms, options = update_for_sum(self._role, self, request, trained, samples, metrics)
+        return self._role.hold(request.caller, terms, **options)

@@ -8,15 +8,19 @@ from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
+from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Payloads
+from roleml.library.rounds.local_training import LocalTrainer, Request
 from roleml.library.rounds.metrics import as_number, checked_test, failed_loss
 from roleml.library.rounds.scores import Tally
 from roleml.library.secure.means import metric_terms
-from roleml.library.secure.messages import Receipt
 from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.updates.sender import Sender
+
+REVEALS_ONLY_SUMS = "protects its data, and reveals values only in secure sums"
 
 _within_sum = ContextVar("within_sum", default=False)
 
@@ -39,52 +43,74 @@ class SummingTrainer(BaseModelMaintainer, Summand):
     def require_public(self) -> None:
         super().require_public()
         summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
-        self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
+        self.require(not summed, f"{self.id} {REVEALS_ONLY_SUMS}")
 
     @Task()
     def evaluate_for_sum(self, caller: RoleInstanceID, args: Args, payloads: Payloads) -> dict[str, Any]:
         """Test a model like `evaluate`, but return only the `part`, and a `receipt` if there are samples."""
         with self.lock, for_sum():
             answer = self.evaluate(caller, args, payloads)  # type: ignore[arg-type]  # as a handler
-            samples, metrics = checked_test(answer)
-            tally = Tally(args.get("scores", ()))
-            tally.add(answer.get("tally", {}))
-            terms = metric_terms(samples, metrics) | tally.to_terms()
-            request, threshold = ["evaluate", dict(args), dict(payloads)], self.updates.threshold
-            receipt = self.hold(caller, terms, request=request, threshold=threshold) if samples else None
+            terms = evaluation_for_sum(answer, args.get("scores", ()))
+            receipt = None
+            if terms is not None:
+                request = ["evaluate", dict(args), dict(payloads)]
+                receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
         return {"part": answer.get("part"), "receipt": receipt}
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         super()._report_test({} if _within_sum.get() else metrics)
 
     def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
-        self.require(
-            not self.has_keys or any(step["name"] == "secure-sum" for step in steps or ()),
-            f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
-            f"option 'updates' of {caller}",
-        )
+        if self.has_keys:
+            require_secure_sum(self.id, caller, steps)
         self.updates.prepare(caller, steps)
 
-    def _hold_update(
-        self,
-        caller: RoleInstanceID,
-        trained: Any,
-        update: Any,
-        samples: float,
-        metrics: Mapping[str, Any],
-        settings: Any,
-    ) -> Receipt:
-        """Keep the update, the number of samples and the metrics for a secure sum.
 
-        `update` is the caller's model, and `settings` are the rest of its request.
-        """
-        self.require(update is not None, "'secure-sum' needs the server's model in the payload 'update'")
-        pipeline = self.updates.pipeline
-        assert pipeline.secure is not None
-        terms = pipeline.terms(trained, update, self, samples)
-        if not self.private:
-            if failed_loss({"loss": as_number(metrics.get("loss"))}):
-                raise ValueError("the loss of its training is not finite")
-            terms |= metric_terms(samples, metrics)
-        request, bits = ["train", update, settings], pipeline.secure.bits
-        return self.hold(caller, terms, request=request, bits=bits, threshold=self.updates.threshold)
+def require_secure_sum(
+    client: RoleInstanceID, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None
+) -> None:
+    """Raise CallerError unless a request to a client with signing keys has the step `secure-sum`."""
+    if not any(step["name"] == "secure-sum" for step in steps or ()):
+        raise CallerError(
+            f"{client} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
+            f"option 'updates' of {caller}"
+        )
+
+
+def evaluation_for_sum(answer: Mapping[str, Any], scores: Sequence[str]) -> dict[str, Any] | None:
+    """Convert an answer of the task `evaluate` to the terms of a secure sum. Without samples, return None."""
+    samples, metrics = checked_test(answer)
+    if not samples:
+        return None
+    tally = Tally(scores)
+    tally.add(answer.get("tally", {}))
+    return metric_terms(samples, metrics) | tally.to_terms()
+
+
+def update_for_sum(
+    role: Role,
+    training: LocalTrainer,
+    request: Request,
+    trained: Any,
+    samples: float,
+    metrics: Mapping[str, Any],
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Convert an update, its number of samples and its metrics to the terms of a secure sum.
+
+    Return the terms, and the keyword arguments for `Summand.hold`.
+    """
+    role.require(request.update is not None, "'secure-sum' needs the server's model in the payload 'update'")
+    pipeline = training.updates.pipeline
+    assert pipeline.secure is not None
+    terms = pipeline.terms(trained, request.update, role, samples)
+    if not training.private:
+        if failed_loss({"loss": as_number(metrics.get("loss"))}):
+            raise ValueError("the loss of its training is not finite")
+        terms |= metric_terms(samples, metrics)
+    settings = [request.num_epochs, request.algorithm, request.updates, request.state, request.options]
+    options = {
+        "request": ["train", request.update, settings],
+        "bits": pipeline.secure.bits,
+        "threshold": training.updates.threshold,
+    }
+    return terms, options

@@ -91,6 +91,17 @@ class Feed(Sink):
         self.work_done += request.kind is not Kind.CONTROL and request.target[1] != NATIVE_ROLE_NAME
         return value
 
+    def begin_client_task(self, client: str) -> object:
+        """Count a client of a group trainer as busy. Return the key for `end_client_task`."""
+        key = object()
+        self._handling[key] = client
+        return key
+
+    def end_client_task(self, key: object) -> None:
+        """Count the task of a group trainer's client as ended."""
+        del self._handling[key]
+        self.tasks_ended += 1
+
     def busy(self) -> set[str]:
         """Return the actors with a running handler."""
         return set(self._handling.copy().values())

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import repeat
 from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
@@ -161,13 +162,15 @@ class Host:
     def _made(self) -> dict[str, SimulatedProcess]:
         return self.processes | self._dormant.woken
 
-    def _of_each(self, describe: Callable[[Mapping[str, Role]], T]) -> dict[str, T]:
+    def _of_each(self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
         """Describe the roles of all actors and clients. For a dormant one, the first of its kind is asked."""
         waiting, made = self._dormant.waiting.copy(), dict[str, T]()
         for name, process in self._made.items():
-            made |= (
-                process.group.describe(describe) if process.group else {name: describe(process.actor.roles)}
-            )
+            if process.group is None:
+                made[name] = describe({key: type(role) for key, role in process.actor.roles.items()})
+            else:
+                description = describe(process.group.client_role_classes())
+                made.update(zip(process.group.roster.configs, repeat(description)))
         return {name: made[first] for name, first in waiting.items()} | made if waiting else made
 
     def adopt(
@@ -262,9 +265,7 @@ class Host:
 
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
-        logging = self._of_each(
-            lambda roles: [name for name, it in roles.items() if METRICS in type(it).events]
-        )
+        logging = self._of_each(lambda roles: [name for name, it in roles.items() if METRICS in it.events])
         return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
 
     @property
@@ -300,7 +301,7 @@ class Host:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
         return self._of_each(
             lambda roles: {
-                role: isinstance(it, Runnable) for role, it in roles.items() if not isinstance(it, NativeRole)
+                role: issubclass(it, Runnable) for role, it in roles.items() if not issubclass(it, NativeRole)
             }
         )
 

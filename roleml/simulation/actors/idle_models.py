@@ -21,11 +21,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from roleml.core.actor.actor import Actor
 from roleml.core.actor.elements import ElementInstance, Get
-from roleml.core.role.base import Role
 from roleml.library.data.reading import SHARED_DATA
 from roleml.library.models.bases import Freeable, can_be_put_away
 from roleml.messaging.codec import Body, Codec
@@ -46,15 +46,9 @@ REPLACED = 1 / 16
 TRIM_BYTES = 32e6
 
 
-class HasRoles(Protocol):
-    """An actor, or a client of a group trainer."""
-
-    @property
-    def roles(self) -> Mapping[str, Role]: ...
-
-
 class _Idle(NamedTuple):
-    role: Role
+    #: a role, or the training of a client in a group
+    role: object
     nbytes: int
     #: true if the next task replaces parameters
     replaced: bool
@@ -97,13 +91,13 @@ class IdleModels:
         self.close = self._states.close
         self._lock = threading.Lock()
         #: the number of running handlers of each role
-        self._running: Counter[Role] = Counter()
+        self._running: Counter[object] = Counter()
         self._kept, self._replaced = _Recent(limit_mb * 1e6), _Recent(limit_mb * 1e6 * REPLACED)
         self._freed = 0
         self._classes: dict[type, bool] = {}
         self._sizes: WeakKeyDictionary[ElementInstance[Any], int] = WeakKeyDictionary()
 
-    def pace(self, actor: HasRoles, request: Request, work: Callable[[], Any]) -> Any:
+    def pace(self, actor: Actor, request: Request, work: Callable[[], Any]) -> Any:
         """Run a handler of an actor. Its role counts as idle when none of its handlers runs.
 
         A `Runnable` role is never idle: its `run()` may use the model at any time, without a handler.
@@ -111,21 +105,25 @@ class IdleModels:
         role = None if request.kind is Kind.CONTROL else actor.roles.get(request.target[1])
         if role is None or isinstance(role, Runnable):
             return work()
-        with self._lock:
-            self._running[role] += 1
+        self.begin_use(role)
         try:
             return work()
         finally:
-            self._end(role)
+            self.end_use(role, {name: getattr(role, name) for name in type(role).elements.values()})
 
-    def _end(self, role: Role) -> None:
+    def begin_use(self, role: object) -> None:
+        """Keep the models of a role, or of a client's training in a group, in memory until `end_use`."""
+        with self._lock:
+            self._running[role] += 1
+
+    def end_use(self, role: object, elements: Mapping[str, object]) -> None:
+        """End one use. After the last one, the models in these elements, given by name, may be freed."""
         with self._lock:
             self._running[role] -= 1
             if self._running[role]:
                 return
             del self._running[role]
-        for attribute in type(role).elements.values():
-            element = getattr(role, attribute)
+        for attribute, element in elements.items():
             if isinstance(element, ElementInstance) and (nbytes := self._size(element)):
                 # no task follows the last one, so a model that is saved at the end needs its parameters
                 replaced = (
@@ -204,7 +202,7 @@ class IdleModels:
             _malloc_trim(0)
 
 
-def _replaced_params(role: Role) -> Collection[str]:
+def _replaced_params(role: object) -> Collection[str]:
     """Return the names of the parameters that a trainer no longer needs."""
     replaced: Collection[str] = getattr(role, "replaced_params", ())
     return replaced

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor, mailbox_of, when_pickled
@@ -32,14 +32,16 @@ from roleml.messaging.transport import Transport, wrapped_transports
 from roleml.shared.executors import shared_pool
 from roleml.shared.waiting import is_clock_virtual, take
 from roleml.simulation.actors.feed import Feed
-from roleml.simulation.actors.idle_models import HasRoles, IdleModels
+from roleml.simulation.actors.idle_models import IdleModels
 from roleml.simulation.actors.pickle_warnings import PickleWarnings
-from roleml.simulation.groups.client import Surroundings
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.network import SimulatedTransport
 from roleml.simulation.simulated_devices.pacing import Pacer
 from roleml.simulation.simulated_devices.timeline import Timeline
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.training import ClientTraining
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -113,7 +115,7 @@ class SimulatedProcess:
     def reports(self) -> dict[str, Report]:
         """Return the report of the actor by its name, or those of the clients that it stands for."""
         report = self.report()
-        return {self._config["name"]: report} if self.group is None else self.group.reports(report)
+        return {self._config["name"]: report} if self.group is None else self.group.client_reports(report)
 
     def accounts(self, known: Mapping[str, int]) -> list[dict[str, Any]]:
         """Export the account of each process of this actor, with the outages of its device so far."""
@@ -232,14 +234,30 @@ class SimulatedProcess:
         return actor
 
     def _add_group(self, actor: Actor, clients: Mapping[str, Mapping[str, Any]]) -> None:
-        self.group = GroupTrainer(clients, Surroundings(self._pace, self._emitted))
+        self.group = GroupTrainer(clients, self._mark_client_busy, self._log_client_metrics)
         with ExitStack() as unless_failed:
             unless_failed.callback(actor.stop)
             actor.add_role(ROLE, self.group)
             self.group.prepare()
             unless_failed.pop_all()
 
-    def _pace(self, host: HasRoles, request: Request, work: Callable[[], Any]) -> Any:
+    @contextmanager
+    def _mark_client_busy(self, training: ClientTraining) -> Iterator[None]:
+        """Count a client of the group as busy within a block, and keep its models in memory."""
+        use_one_thread_of_torch()
+        key = self._feed.begin_client_task(training.workload.profile.name)
+        self._idle.begin_use(training)
+        try:
+            yield
+            self._feed.work_done += 1
+        finally:
+            self._idle.end_use(training, training.workload.used_elements.copy())
+            self._feed.end_client_task(key)
+
+    def _log_client_metrics(self, client: RoleInstanceID, step: int, values: Mapping[str, Any]) -> None:
+        self._add_entry(Entry(time.time(), client, step, dict(values)))
+
+    def _pace(self, host: Actor, request: Request, work: Callable[[], Any]) -> Any:
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, host))
         if self._pacer is not None:
             pace = partial(_both, self._pacer, pace)
@@ -258,6 +276,9 @@ class SimulatedProcess:
             entry = Entry.of_event(source, as_message(message).args)
         except (KeyError, TypeError, ValueError):  # a role's own event with the same name
             return
+        self._add_entry(entry)
+
+    def _add_entry(self, entry: Entry) -> None:
         self._feed.add(entry)
         if self._feed.keeps_metrics:
             self._logged.append(entry)

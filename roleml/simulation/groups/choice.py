@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count, islice, repeat
-from typing import Any
+from itertools import chain, count, repeat
+from typing import Any, NamedTuple
 
 from roleml.core.actor.reports import Report
 from roleml.core.builders.errors import ConfigError, Problems
@@ -25,13 +25,14 @@ from roleml.library.compat import declared
 from roleml.names import with_released_names
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.backend import Placement
+from roleml.simulation.groups.blueprint import complete_implementations, group_can_replace
 from roleml.simulation.groups.division import divide
+from roleml.simulation.groups.reports import replace_group_calls
+from roleml.simulation.groups.roster import Configs
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE
 
 #: Keys of an actor that mean nothing to a client without one.
-_OF_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
-
-Configs = Mapping[str, Mapping[str, Any]]
+_KEYS_THAT_NEED_ACTORS = ("log_file_path", "tracing", "handshakes", "handwaves")
 
 
 @dataclass(frozen=True)
@@ -45,51 +46,37 @@ class Grouping:
     #: why the clients are separate actors, if they could have had groups
     objection: str = ""
 
-    def configs(self, every: Configs, without: Collection[str]) -> Iterator[Mapping[str, Any]]:
-        """Yield the configurations of the actors in order, with each group in its first client's place."""
+    def actor_configs(self, all_configs: Configs, dormant: Collection[str]) -> Iterator[Mapping[str, Any]]:
+        """Yield the configurations of the actors to build, with each group in its first client's place."""
         if not self.members:
-            yield from (every[name] for name in every if name not in without)
+            yield from (all_configs[name] for name in all_configs if name not in dormant)
             return
-        assert isinstance(every, DeployedConfigs)
-        first = {names[0]: group for group, names in self.members.items()}
-        for name in every:
-            if name in first:
-                shared = every[name].items()
-                config = {key: each for key, each in shared if key not in ("checkpoint", "resume")}
-                clients = _Some(every, self.members[first[name]])
-                yield config | {"name": first[name], "roles": {}, "contacts": {}, CLIENTS: clients}
+        assert isinstance(all_configs, DeployedConfigs)
+        group_by_first_client = {names[0]: group for group, names in self.members.items()}
+        for name in all_configs:
+            if name in group_by_first_client:
+                group = group_by_first_client[name]
+                clients = _ConfigSubset(all_configs, self.members[group])
+                config = all_configs[name] | {"name": group, "roles": {}, "contacts": {}, CLIENTS: clients}
+                config.pop("checkpoint", None)
+                config.pop("resume", None)
+                yield config
             elif name not in self.trainers:
-                yield {**every.of(name, unknown=self.trainers), GROUPS: self.trainers}
+                yield {**all_configs.of(name, unknown=self.trainers), GROUPS: self.trainers}
 
     def without_groups(self, reports: dict[str, Report]) -> dict[str, Report]:
-        """Return reports in which the calls of clients replace those of their group trainers."""
-        for report in reports.values() if self.members else ():
-            report["calls"] = [
-                each for each in report["calls"] if each["target"].split("/")[0] not in self.members
-            ]
-            report["links"] = {
-                name: each for name, each in report["links"].items() if name not in self.members
-            }
-        for name, report in reports.items():
-            for call in report.pop("received", ()):
-                (actor, role), target = call["caller"], f"{name}/{call['role']}"
-                if (caller := reports.get(actor)) is not None:
-                    told = {
-                        "role": role,
-                        "target": target,
-                        "channel": call["channel"],
-                        "number": call["number"],
-                    }
-                    caller["calls"].append(told)
-                    caller["links"][name] = caller["links"].get(name, 0) + call["nbytes"]
+        """Return the reports, after replacing the calls of group trainers by those of their clients."""
+        if self.members:
+            replace_group_calls(reports, self.members)
         return reports
 
 
-class _Some(Mapping[str, Mapping[str, Any]]):
-    """Some configurations of a mapping that makes them when they are read. A pickle has all of them."""
+class _ConfigSubset(Mapping[str, Mapping[str, Any]]):
+    """The configurations of some actors, which are built when they are read. A pickle has all of them."""
 
-    def __init__(self, every: Configs, names: Sequence[str]) -> None:
-        self._every, self._names = every, names
+    def __init__(self, all_configs: Configs, names: Sequence[str]) -> None:
+        self._all_configs = all_configs
+        self._names = names
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._names)
@@ -98,46 +85,45 @@ class _Some(Mapping[str, Mapping[str, Any]]):
         return len(self._names)
 
     def __getitem__(self, name: str) -> Mapping[str, Any]:
-        return self._every[name]
+        return self._all_configs[name]
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)
 
 
-def choose_groups(experiment: Experiment, every: Configs, broker: str) -> Grouping:
+class _ActorKind(NamedTuple):
+    """Actors that have the same roles, and the resolved roles of the first one."""
+
+    names: list[str]
+    roles: list[RoleBuilder]
+
+
+def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> Grouping:
     """Return a group for each worker. If the trainers need separate actors, return no group, and why."""
-    if not isinstance(every, DeployedConfigs) or experiment.separate_actors:
+    if not isinstance(all_configs, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
-    kinds = [
-        (names, _roles_in(every.roles_of(names[0]))) for names in every.alike() or ([each] for each in every)
-    ]
-    kinds = [(names, roles) for names, roles in kinds if names != [CONDUCTOR]]
-    by_roles: dict[frozenset[str], list[str]] = {}
-    for names, roles in kinds:
-        if roles and all(declared(each.role_class or object, "trains_in_groups") for each in roles):
-            by_roles.setdefault(frozenset(each.name for each in roles), []).extend(names)
-    clients = max(by_roles.values(), key=len, default=[])
+    kinds = _actor_kinds(all_configs)
+    clients = _replaceable_clients(kinds)
     if len(clients) < 2:
         return Grouping(objection=next(_objections_of_trainers(kinds), ""))
-    number = min(len(clients), experiment.workers + experiment.remote_workers)
-    unused = (name for i in count(1) if (name := f"group{i}") not in every)
-    samples = experiment.description.samples if number > 1 else {}
-    members = dict(zip(islice(unused, number), divide(clients, number, samples), strict=True))
-    trainers = Placement()
-    for group, names in members.items():
-        trainers.update(zip(map(partial(check_name, "actor"), names), repeat(RoleInstanceID(group, ROLE))))
-    reasons = (
-        *_objections_of_run(experiment, broker),
-        *_objections_of_commands(experiment.commands, every, trainers),
-        *(text for names, roles in kinds for text in _objections_of_roles(names[0], roles, trainers)),
-    )
-    if reasons:
-        return Grouping(objection=reasons[0])
-    return Grouping(members, trainers)
+    grouping = _assign_to_groups(clients, experiment, all_configs)
+    objections = list(_objections_of_run(experiment, broker))
+    objections += _objections_of_commands(experiment.commands, all_configs, grouping.trainers)
+    for kind in kinds:
+        objections += _objections_of_roles(kind.names[0], kind.roles, grouping.trainers)
+    if objections:
+        return Grouping(objection=objections[0])
+    return grouping
 
 
-def _roles_in(specs: Mapping[str, Any]) -> list[RoleBuilder]:
-    """Return the roles of an actor, without the class if they have errors. Building it reports those."""
+def _actor_kinds(all_configs: DeployedConfigs) -> list[_ActorKind]:
+    """Sort all actors except the Conductor's into kinds with the same roles."""
+    alike = all_configs.alike() or [[name] for name in all_configs if name != CONDUCTOR]
+    return [_ActorKind(names, _resolve_roles(all_configs.roles_of(names[0]))) for names in alike]
+
+
+def _resolve_roles(specs: Mapping[str, Any]) -> list[RoleBuilder]:
+    """Import the roles of an actor. A role with errors gets no class; building the actor reports them."""
     try:
         roles = [RoleBuilder(name, spec) for name, spec in specs.items()]
     except ConfigError:
@@ -147,81 +133,130 @@ def _roles_in(specs: Mapping[str, Any]) -> list[RoleBuilder]:
     return roles
 
 
-def _objections_of_trainers(kinds: Sequence[tuple[list[str], list[RoleBuilder]]]) -> Iterator[str]:
+def _replaceable_clients(kinds: Sequence[_ActorKind]) -> list[str]:
+    """Return the largest set of actors that have only the library's trainers, under the same role names."""
+    clients_by_role_names: dict[frozenset[str], list[str]] = {}
+    for names, roles in kinds:
+        if roles and all(group_can_replace(role.role_class) for role in roles):
+            role_names = frozenset(role.name for role in roles)
+            clients_by_role_names.setdefault(role_names, []).extend(names)
+    return max(clients_by_role_names.values(), key=len, default=[])
+
+
+def _assign_to_groups(clients: list[str], experiment: Experiment, taken_names: Collection[str]) -> Grouping:
+    """Divide clients into a group for each worker. Raises ValueError if a client's name is invalid."""
+    group_count = min(len(clients), experiment.workers + experiment.remote_workers)
+    samples = experiment.description.samples if group_count > 1 else {}
+    candidates = (f"group{number}" for number in count(1))
+    free_names = (name for name in candidates if name not in taken_names)
+    grouping = Grouping()
+    for names in divide(clients, group_count, samples):
+        group = next(free_names)
+        grouping.members[group] = names
+        checked_names = map(partial(check_name, "actor"), names)
+        grouping.trainers.update(zip(checked_names, repeat(RoleInstanceID(group, ROLE))))
+    return grouping
+
+
+def _objections_of_trainers(kinds: Sequence[_ActorKind]) -> Iterator[str]:
     """Yield why no group can stand for clients that have a trainer of the library, or a subclass."""
-    clients = [
-        each for each in kinds if any(hasattr(role.role_class, "trains_in_groups") for role in each[1])
-    ]
-    for names, roles in clients if sum(len(names) for names, _ in clients) > 1 else ():
+    client_kinds = [kind for kind in kinds if any(map(_is_epoch_trainer, kind.roles))]
+    if sum(len(kind.names) for kind in client_kinds) < 2:
+        return
+    for names, roles in client_kinds:
         for role in roles:
-            if role.role_class is not None and not declared(role.role_class, "trains_in_groups"):
-                yield f"{names[0]}/{role.name} ({role.role_class.__qualname__}) may call other roles"
+            if role.role_class is None or group_can_replace(role.role_class):
+                continue
+            title = f"{names[0]}/{role.name} ({role.role_class.__qualname__})"
+            if declared(role.role_class, "trains_in_groups"):
+                yield f"{title} is a trainer of your own"
+            else:
+                yield f"{title} may call other roles"
+
+
+def _is_epoch_trainer(role: RoleBuilder) -> bool:
+    """Return True for an `EpochTrainer`, a subclass or a copy of it, without importing that class."""
+    return hasattr(role.role_class, "trains_in_groups")
 
 
 def _objections_of_run(experiment: Experiment, broker: str) -> Iterator[str]:
+    """Yield the settings of a run that need an actor for each client."""
     if experiment.devices:
         yield "the run simulates devices"
     if not broker.startswith("embedded:") and not experiment.remote_workers:
         yield "other programs may use the clients through the broker"
     if with_released_names(experiment.conductor) != DEFAULT_CONDUCTOR:
         yield "a Conductor of your own may call single clients"
-    for key in filter(experiment.actor.get, (*_OF_ACTORS, "element_preset")):
+    for key in filter(experiment.actor.get, (*_KEYS_THAT_NEED_ACTORS, "element_preset")):
         yield f"the actors have the key {key!r}"
 
 
 def _objections_of_commands(
-    commands: Sequence[str] | None, every: DeployedConfigs, clients: Collection[str]
+    commands: Sequence[str] | None, all_configs: DeployedConfigs, clients: Collection[str]
 ) -> Iterator[str]:
+    """Yield the commands for the Conductor that may address a single client. None stands for the console."""
     if commands is None:
         yield "commands from the console may call single clients"
-    relationships, links = every.relationships_of(CONDUCTOR)
-    known = Relationships(relationships, links)
-    for command in commands or ():
-        verb, target, *_ = *command.replace("'", "").replace('"', "").split(), "", ""
-        called = [each.actor_name for each in known.get_relationship(target)] or [target.partition("/")[0]]
-        if verb != "call" or any(each in clients for each in called):
+        return
+    relationships = Relationships(*all_configs.relationships_of(CONDUCTOR))
+    for command in commands:
+        words = command.replace("'", "").replace('"', "").split()
+        target = words[1] if len(words) > 1 else ""
+        called = [member.actor_name for member in relationships.get_relationship(target)]
+        if not called:
+            called = [target.partition("/")[0]]
+        if words[:1] != ["call"] or any(actor in clients for actor in called):
             yield f"the command {command!r} may use single clients"
 
 
 def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Collection[str]) -> Iterator[str]:
+    """Yield why the roles of an actor, which may be one of the `clients`, need clients that are actors."""
     for role in roles:
-        cls, name = role.role_class, f"{actor}/{role.name}"
-        if cls is None:
+        role_class = role.role_class
+        name = f"{actor}/{role.name}"
+        if role_class is None:
             yield f"{name} has errors"
         elif actor in clients:
-            if not is_passive_role(role) or any(map(_is_used_at_end, _implementations(role))):
+            if not is_passive_role(role) or any(
+                map(_is_used_at_end, complete_implementations(role).values())
+            ):
                 yield f"{name} has an element that is made at the start, or saved or destructed at the end"
-        elif not declared(cls, "asks_only_pools") and not declared(cls, "trains_in_groups"):
-            yield f"{name} ({cls.__qualname__}) may call single clients, or listen to their events"
-        elif reason := getattr(cls, "why_single_clients", lambda *_: "")(role.config.options, role.impls):
-            yield f"{name} {reason}"
+        elif not declared(role_class, "asks_only_pools") and not declared(role_class, "trains_in_groups"):
+            yield f"{name} ({role_class.__qualname__}) may call single clients, or listen to their events"
+        elif hasattr(role_class, "why_single_clients"):
+            reason = role_class.why_single_clients(role.config.options, role.impls)
+            if reason:
+                yield f"{name} {reason}"
 
 
-def _implementations(builder: RoleBuilder) -> Iterator[ElementImplementation]:
-    """Yield the implementation of each element of a resolved role, with the defaults of its declaration."""
-    cls = builder.role_class
-    assert cls is not None
-    for name, attribute in cls.elements.items():
-        yield builder.impls.get(name, ElementImplementation()).with_defaults(getattr(cls, attribute))
-
-
-def _is_used_at_end(impl: ElementImplementation) -> bool:
-    return impl.destructor is not None or bool(impl.serializer_destination)
+def _is_used_at_end(implementation: ElementImplementation) -> bool:
+    """Return True if an element's object is saved or destructed when its role ends."""
+    return implementation.destructor is not None or bool(implementation.serializer_destination)
 
 
 def is_passive_role(builder: RoleBuilder) -> bool:
-    """Tell whether a resolved role only acts when it is called."""
-    cls = builder.role_class
-    assert cls is not None
-    if issubclass(cls, Runnable) or cls.event_handlers or cls.member_handlers:
+    """Return True if a resolved role only acts when it is called, so that it need not exist before."""
+    role_class = builder.role_class
+    assert role_class is not None
+    if issubclass(role_class, Runnable) or role_class.event_handlers or role_class.member_handlers:
         return False
-    for impl in _implementations(builder):
-        at_start = impl.reads_source or impl.construct_strategy is ConstructStrategy.ONCE_EAGER
-        if at_start or (impl.impl is not None and _is_used_at_end(impl)):
+    for implementation in complete_implementations(builder).values():
+        if implementation.reads_source or implementation.construct_strategy is ConstructStrategy.ONCE_EAGER:
             return False
-    plugins = [type(getattr(cls, name)) for names in cls.plugin_attributes.values() for name in names]
-    return all(vars(each).get("made_on_demand") for each in plugins) and all(
-        base in Role.__mro__
-        or vars(base).get("made_on_demand", vars(base).keys().isdisjoint(("__new__", "__init__", "attach")))
-        for base in cls.__mro__
-    )
+        if implementation.impl is not None and _is_used_at_end(implementation):
+            return False
+    for attribute in chain.from_iterable(role_class.plugin_attributes.values()):
+        plugin_class = type(getattr(role_class, attribute))
+        if not vars(plugin_class).get("made_on_demand"):
+            return False
+    return all(map(_has_harmless_constructor, role_class.__mro__))
+
+
+def _has_harmless_constructor(base: type) -> bool:
+    """Return True if a base class of a role declares `made_on_demand`, or adds no code to making the role."""
+    if base in Role.__mro__:
+        return True
+    body = vars(base)
+    if "made_on_demand" in body:
+        return bool(body["made_on_demand"])
+    return body.keys().isdisjoint(("__new__", "__init__", "attach"))

@@ -7,7 +7,9 @@ from collections.abc import Mapping, Sequence
 
 
 def divide(clients: Sequence[str], number: int, samples: Mapping[str, int]) -> list[list[str]]:
-    """Return this number of groups, each with its clients in their order. Without `samples`, deal them.
+    """Divide clients into `number` groups with about equal `samples`, or equal sizes if these are unknown.
+
+    Each group keeps the order of `clients`.
 
     The largest remaining client always joins the group with the fewest samples. The largest group then has at
     most 4/3 of the best possible size (Graham, "Bounds on Multiprocessing Timing Anomalies", 1969).
@@ -15,10 +17,12 @@ def divide(clients: Sequence[str], number: int, samples: Mapping[str, int]) -> l
     if number == 1 or not samples:
         return [list(clients[i::number]) for i in range(number)]
     sizes = [samples.get(name, 0) + 1 for name in clients]  # an empty client also takes time
-    loads, places = [(0, i) for i in range(number)], [0] * len(clients)
-    for at in sorted(range(len(clients)), key=sizes.__getitem__, reverse=True):
-        load, places[at] = loads[0]
-        heapq.heapreplace(loads, (load + sizes[at], places[at]))
+    loads = [(0, group) for group in range(number)]  # a heap of each group's samples and index
+    places = [0] * len(clients)
+    for client in sorted(range(len(clients)), key=sizes.__getitem__, reverse=True):
+        load, group = loads[0]
+        places[client] = group
+        heapq.heapreplace(loads, (load + sizes[client], group))
     groups: list[list[str]] = [[] for _ in range(number)]
     for name, place in zip(clients, places, strict=True):
         groups[place].append(name)

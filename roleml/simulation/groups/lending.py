@@ -12,11 +12,12 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.elements import ElementInstance
-from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.library.compat import declared
+from roleml.simulation.groups.blueprint import are_equal_plain_values
+from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
     from roleml.library.models.sharing import Shared
@@ -27,154 +28,179 @@ COMPARED = 8
 
 
 class Lender:
-    """The free models for one role of the clients. There are as many as clients compute at a time."""
+    """The free models for one trainer of the clients. There are as many as clients compute at a time."""
 
-    def __init__(self, impl: ElementImplementation) -> None:
-        self._impl = impl
+    def __init__(self, implementation: ElementImplementation) -> None:
+        self._implementation = implementation
         self._lock = threading.Lock()
-        self._free: list[Shared] = []
-        #: the names of the weights that tasks replace, and the fingerprint of a new model without them
-        self._first: tuple[frozenset[str], bytes | None] | None = None
-        self._compared = 0
-        self._is_open = True
+        self._free_models: list[Shared] = []
+        #: the names of the weights that tasks replace; None before the first task
+        self._weight_names: frozenset[str] | None = None
+        #: the state of the first new model, without these weights
+        self._first_fingerprint: bytes | None = None
+        self._compared_count = 0
+        #: False once a new model has turned out to be unlike the first, or unsafe to share
+        self._is_lending = True
 
-    def serves(self, impl: ElementImplementation) -> bool:
-        """Tell whether an element is known to make the same models as that of the first client.
+    def has_models_like(self, implementation: ElementImplementation) -> bool:
+        """Return True if an element's complete implementation makes the same models as the first client's."""
+        first = self._implementation
+        own_handling = (
+            implementation.impl,
+            implementation.initializer,
+            implementation.serializer,
+            implementation.deserializer,
+            implementation.destructor,
+        )
+        return (
+            implementation.provides_object
+            and all(option is None for option in own_handling)
+            and implementation.construct_strategy is ConstructStrategy.ONCE
+            and (implementation.cls, implementation.constructor) == (first.cls, first.constructor)
+            and are_equal_plain_values(implementation.constructor_args, first.constructor_args)
+        )
 
-        `impl` includes the defaults of the element's declaration.
+    def lend(
+        self, element: ElementInstance[Any], names: frozenset[str], *, is_new_client: bool
+    ) -> Shared | None:
+        """Put a model into a client's element, for a task that replaces the weights with these `names`.
+
+        Return None if the client needs a model of its own.
         """
-        users = (impl.impl, impl.initializer, impl.serializer, impl.deserializer, impl.destructor)
-        is_plain = all(each is None for each in users) and impl.construct_strategy is ConstructStrategy.ONCE
-        made_by = (impl.cls, impl.constructor) == (self._impl.cls, self._impl.constructor)
-        return is_plain and made_by and _are_same(impl.constructor_args, self._impl.constructor_args)
-
-    def lend(self, element: ElementInstance[Any], names: frozenset[str], *, is_new: bool) -> Shared | None:
-        """Put a model into an element, for a task that replaces these weights. None if it needs its own."""
         with self._lock:
-            if not self._is_open or (self._first is not None and self._first[0] != names):
+            if not self._is_lending or self._weight_names not in (None, names):
                 return None
-            shared = self._free.pop() if self._free else None
-            if is_new and self._compared < COMPARED:
-                self._compared, shared = self._compared + 1, None
-        if shared is not None:
-            element.swap(shared.model)
-            return shared
+            shared = self._free_models.pop() if self._free_models else None
+            if is_new_client and self._compared_count < COMPARED:
+                self._compared_count += 1
+                shared = None  # the client's new model takes the place of the free one
+        if shared is None:
+            return self._construct_and_compare(element, names)
+        element.swap(shared.model)
+        return shared
+
+    def _construct_and_compare(self, element: ElementInstance[Any], names: frozenset[str]) -> Shared | None:
+        """Let an element construct its model. Return it if it can be shared, and else stop all lending."""
         from roleml.library.models.sharing import wrap_for_sharing  # needs NumPy
 
         shared = wrap_for_sharing(element(), names)
         if shared is not None and shared.is_known_outside():
             shared = None
         with self._lock:
-            own = names, None if shared is None else shared.fingerprint
-            self._first = self._first or own
-            self._is_open &= shared is not None and own == self._first
-            if not self._is_open:
-                self._free.clear()
-            return shared if self._is_open else None
+            if shared is not None and self._is_lending:
+                if self._weight_names is None:
+                    self._weight_names = names
+                    self._first_fingerprint = shared.fingerprint
+                if names == self._weight_names and shared.fingerprint == self._first_fingerprint:
+                    return shared
+            self._is_lending = False
+            self._free_models.clear()
+            return None
 
-    def will_lend(self, names: frozenset[str], *, is_new: bool) -> bool:
-        """Tell whether `lend` would provide a model that is known to be like the others."""
+    def will_lend(self, names: frozenset[str], *, is_new_client: bool) -> bool:
+        """Return True if `lend` would provide a model that is known to be like the others."""
         with self._lock:
-            fits = self._is_open and self._first is not None and self._first[0] == names
-            return fits and not (is_new and self._compared < COMPARED)
+            if is_new_client and self._compared_count < COMPARED:
+                return False
+            return self._is_lending and self._weight_names == names
 
     def take_back(self, shared: Shared) -> None:
+        """Keep a model for the next client, after a task that has changed only its weights."""
         shared.release_weights()
         with self._lock:
-            if self._is_open:
-                self._free.append(shared)
+            if self._is_lending:
+                self._free_models.append(shared)
 
 
 class Borrower:
-    """One client's use of a `Lender`."""
+    """One client's use of a `Lender`. Use it while you hold the lock of the client's training."""
 
-    __slots__ = ("_element", "_lender", "_modes", "_names", "_owns", "_role")
+    __slots__ = ("_layer_modes", "_returned_names", "_workload", "lender", "owns_model")
 
-    def __init__(self, lender: Lender, role: Role, element: ElementInstance[Any]) -> None:
-        self._lender, self._role, self._element = lender, role, element
-        self._owns = False
-        #: the weights that went back with the last model, and the modes of its layers
-        self._names: frozenset[str] = frozenset()
-        self._modes: bytes | None = None
+    def __init__(self, lender: Lender, workload: Workload) -> None:
+        self.lender = lender
+        #: True once the client has kept a model, and borrows no more
+        self.owns_model = False
+        self._workload = workload
+        #: the names of the weights that went back with the last model, and the modes of its layers
+        self._returned_names: frozenset[str] = frozenset()
+        self._layer_modes: bytes | None = None
 
-    def run(self, message: Message, task: Callable[[bool], Any]) -> Any:
-        """Run a task with a borrowed model, if that is possible. The task gets True in that case."""
-        update = message.payloads.get("update")
-        names = frozenset(update if isinstance(update, Mapping) else ())
-        with self._role.quiescent():
-            if self._owns:
-                return task(False)
-            shared = self._lender.lend(self._element, names, is_new=not self._names) if names else None
-            if shared is None:
-                return self._run_alone(names, task)
-            shared.enter(self._modes)
-            answer = None
-            try:
-                return (answer := task(True))
-            finally:
-                self._modes, self._owns = shared.leave()
-                if not self._owns and (algorithm := _algorithm_to_inspect(self._role)) is not None:
-                    self._owns = shared.is_part_of((answer, vars(algorithm))) or _uses_identities(algorithm)
-                if not self._owns:
-                    self._element.swap(None)
-                    self._names = names
-                    self._lender.take_back(shared)
+    def run_with_model(self, message: Message, task: Callable[[bool], Any]) -> Any:
+        """Return the result of a task for this message. The task gets True if its model is a borrowed one."""
+        if self.owns_model:
+            return task(False)
+        names = _sent_weight_names(message)
+        shared = None
+        if names:
+            shared = self.lender.lend(self._workload.model, names, is_new_client=not self._returned_names)
+        if shared is None:
+            return self._run_without_borrowing(names, task)
+        shared.enter(self._layer_modes)
+        answer = None
+        try:
+            answer = task(True)
+        finally:
+            self._layer_modes, has_other_changes = shared.leave()
+            self.owns_model = has_other_changes or self._may_algorithm_refer_to(shared, answer)
+            if not self.owns_model:
+                self._workload.model.swap(None)
+                self._returned_names = names
+                self.lender.take_back(shared)
+        return answer
 
-    def lender_for(self, message: Message) -> Lender | None:
-        """Return the lender if a task with this message will get one of its models."""
-        update = message.payloads.get("update")
-        names = frozenset(update if isinstance(update, Mapping) else ())
-        lends = not self._owns and self._lender.will_lend(names, is_new=not self._names)
-        return self._lender if lends else None
+    def will_borrow(self, message: Message) -> bool:
+        """Return True if it is certain that a task with this message will get one of the lender's models."""
+        if self.owns_model:
+            return False
+        return self.lender.will_lend(_sent_weight_names(message), is_new_client=not self._returned_names)
 
-    def state(self) -> tuple[list[str], bytes | None] | None:
-        """Return all that the client has kept of its models, or None if it has its own."""
-        return None if self._owns else (list(self._names), self._modes)
+    def state_dict(self) -> dict[str, Any]:
+        """Return all that a client without a model of its own has kept of the borrowed ones."""
+        return {"names": list(self._returned_names), "modes": self._layer_modes}
 
-    def restore(self, state: tuple[list[str], bytes | None]) -> None:
-        """Continue from the `state` of the same client in another process."""
-        self._names, self._modes = frozenset(state[0]), state[1]
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self._returned_names = frozenset(state_dict["names"])
+        self._layer_modes = state_dict["modes"]
 
-    def _run_alone(self, names: frozenset[str], task: Callable[[bool], Any]) -> Any:
-        """Run a task that uses no model, or that makes the client's own."""
-        if names and self._modes:
-            from roleml.library.models.torch.sharing import set_modes
+    def _may_algorithm_refer_to(self, shared: Shared, answer: Any) -> bool:
+        """Return True if the client's algorithm may have kept a part of a model, or put it into `answer`."""
+        memory = self._workload.round_memory.resident
+        if memory is None or declared(memory.algorithm, "keeps_only_copies"):
+            return False
+        from roleml.library.models.own_code import OwnCode  # needs NumPy
 
-            set_modes(self._element(), self._modes)
+        algorithm = memory.algorithm
+        return shared.is_part_of((answer, vars(algorithm))) or OwnCode(type(algorithm)).uses_identities()
+
+    def _run_without_borrowing(self, names: frozenset[str], task: Callable[[bool], Any]) -> Any:
+        """Run a task that uses no model, or that makes the client's own.
+
+        Raises:
+            CallerError: the task has used weights that went back with a borrowed model.
+        """
+        element = self._workload.model
+        if names and self._layer_modes:
+            from roleml.library.models.torch.sharing import set_modes  # needs torch
+
+            set_modes(element(), self._layer_modes)
         try:
             return task(False)
         finally:
-            self._owns = self._element.resident is not None
-            if self._owns and not self._names <= names:
-                self._element.swap(None)
-                self._owns = False
+            self.owns_model = element.resident is not None
+            if self.owns_model and not self._returned_names <= names:
+                element.swap(None)
+                self.owns_model = False
                 raise CallerError(
-                    f"{self._role.id} has not kept its weights, since each task had brought new ones; send "
-                    "all of them in the payload 'update', or write 'separate_actors: true' in 'experiment'"
+                    f"{self._workload.id} has not kept its weights, since each task had brought new ones; "
+                    "send all of them in the payload 'update', or write 'separate_actors: true' in "
+                    "'experiment'"
                 )
 
 
-def _algorithm_to_inspect(role: Role) -> object:
-    """Return the algorithm of a trainer, or None if it has none, or declares that it keeps only copies."""
-    memory = getattr(getattr(role, "round_memory", None), "resident", None)
-    algorithm = getattr(memory, "algorithm", None)
-    if declared(algorithm, "keeps_only_copies"):
-        return None
-    return algorithm
-
-
-def _uses_identities(algorithm: object) -> bool:
-    from roleml.library.models.own_code import OwnCode  # needs NumPy
-
-    return OwnCode(type(algorithm)).uses_identities()
-
-
-def _are_same(first: Any, second: Any) -> bool:
-    """Compare plain values. Any other object equals only itself."""
-    if type(first) is not type(second):
-        return False
-    if isinstance(first, Mapping):
-        return list(first) == list(second) and all(_are_same(first[key], second[key]) for key in first)
-    if isinstance(first, list | tuple):
-        return len(first) == len(second) and all(map(_are_same, first, second))
-    return first is second or (type(first) in (str, int, float) and first == second)
+def _sent_weight_names(message: Message) -> frozenset[str]:
+    """Return the names of the weights in a message's payload `update`, if it has named weights."""
+    update = message.payloads.get("update")
+    if isinstance(update, Mapping):
+        return frozenset(update)
+    return frozenset()

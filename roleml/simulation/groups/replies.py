@@ -1,59 +1,83 @@
-"""The replies of a group trainer to one call: outcomes, sums of updates, and states of clients."""
+"""The replies of a group trainer to one call: outcomes, partial sums, and states of clients."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import threading
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.simulation.groups.client import Call, Client
-from roleml.simulation.groups.states import States
-from roleml.simulation.groups.work import Reply
+from roleml.library.rounds.answers import Answer
+from roleml.simulation.groups.loops import ClientOutcome
+from roleml.simulation.groups.roster import Roster
+from roleml.simulation.groups.states import StateExporter
+from roleml.simulation.groups.tasks import ClientTask
 
 if TYPE_CHECKING:
-    from roleml.simulation.groups.summing import GroupSum
+    from roleml.library.rounds.partial_sum import PartialSum
 
 
-class Replies:
-    """The content of the replies to one call. An outcome whose update is in a sum waits for the last one.
+class ReplyWriter:
+    """The writer of the replies to one call. The sums and their clients' outcomes go into the last reply.
 
     Args:
-        sums: for each client whose update may be added to one.
-        states: if the caller stores the states of the clients.
-        made: returns a client, if it exists.
+        sums: for each client whose update may be added up here, the sum to which it belongs.
+        states: None, unless the caller stores the states of the clients.
     """
 
     def __init__(
-        self,
-        sums: Mapping[RoleInstanceID, GroupSum],
-        states: States | None,
-        made: Callable[[str], Client | None],
+        self, sums: Mapping[RoleInstanceID, PartialSum], states: StateExporter | None, roster: Roster
     ) -> None:
-        self._sums, self._states, self._made = sums, states, made
-        self._held: Reply = []
+        self._sums = sums
+        self._states = states
+        self._roster = roster
+        self._adding = threading.Lock()
+        self._summed_clients: set[tuple[str, str]] = set()
+        self._summed_outcomes: list[ClientOutcome] = []
 
-    def served(self, call: Call, value: Any, nbytes: int) -> tuple[Any, int]:
-        """Return what remains to be sent of a task's result, and its size. Called in the task's thread."""
-        if (total := self._sums.get(call.target)) is not None:
-            from roleml.library.models.parameters import size_of  # needs NumPy
+    def shrink_answer(self, task: ClientTask, answer: Any, answer_bytes: int) -> tuple[Any, int]:
+        """Add an answer to its sum if possible. Return what remains to be sent, and its bytes in a reply.
 
-            value = total.take(call.target, call.message, value)
-            nbytes = size_of(value)
-        return value, nbytes + (self._states.nbytes(call.target.actor_name) if self._states else 0)
+        Any thread may call this. An invalid answer is sent as it is, so that the server records the reason.
+        """
+        state_bytes = 0
+        if self._states is not None:
+            state_bytes = self._states.unsent_checkpoint_bytes(task.target.actor_name)
+        total = self._sums.get(task.target)
+        if total is not None:
+            with self._adding:
+                if total.add_if_valid(Answer(task.target, task.message, answer)):
+                    self._summed_clients.add(task.target)
+                    return None, state_bytes
+        return answer, answer_bytes + state_bytes
 
-    def of(self, outcomes: Reply, *, is_last: bool) -> dict[str, Any]:
-        """Return the reply for some outcomes, as `GroupCall` reads it."""
-        sent: Reply = []
+    def write_reply(self, outcomes: list[ClientOutcome], *, is_last: bool) -> dict[str, Any]:
+        """Return the reply for some new outcomes, in the form that `GroupCall` reads."""
+        sent = []
         for outcome in outcomes:
-            total = self._sums.get(client := RoleInstanceID(*outcome[:2]))
-            (self._held if total is not None and client in total.clients else sent).append(outcome)
+            if (outcome.actor_name, outcome.role_name) in self._summed_clients:
+                self._summed_outcomes.append(outcome)
+            else:
+                sent.append(outcome)
         sums = []
         if is_last:
-            sent += self._held
-            sums = [each.to_reply() for each in dict.fromkeys(self._sums.values()) if each.clients]
+            sent += self._summed_outcomes
+            sums = [total.to_message() for total in dict.fromkeys(self._sums.values()) if total.count]
+        return {
+            "outcomes": list(map(tuple, sent)),
+            "sums": sums,
+            "states": self._export_states(outcomes, sent),
+        }
+
+    def _export_states(self, new: list[ClientOutcome], sent: list[ClientOutcome]) -> dict[str, Any]:
+        """Return the states for a reply by client, given its new outcomes and those that it sends."""
+        if self._states is None:
+            return {}
+        # A checkpoint has the answer, so it need not wait. Any other state counts only with its answer.
+        outcomes = new if self._states.folder else sent
         states = {}
-        if self._states is not None:
-            # A checkpoint has the answer, so it need not wait. Any other state counts only with its answer.
-            clients = (self._made(name) for name, *_ in (outcomes if self._states.folder else sent))
-            states = {each.profile.name: tuple(self._states.of(each)) for each in clients if each}
-        return {"outcomes": sent, "sums": sums, "states": states}
+        for outcome in outcomes:
+            client = self._roster.created.get(outcome.actor_name)
+            if client is not None:
+                states[outcome.actor_name] = tuple(self._states.export(client))
+        return states

@@ -1,145 +1,148 @@
 """The states that a remote worker sends with its replies, so that its clients can continue elsewhere.
 
-With checkpoints, a state is the client's file. Otherwise, it is the same without the model. That suffices for
-a client that has only borrowed models.
+With checkpoints, a state is the client's file. Otherwise, it has the same content without the model. That
+suffices for a client that has only borrowed models.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from roleml.core.actor.checkpoints import SUFFIX
-from roleml.core.actor.elements import ElementInstance
-from roleml.core.role.base import Role
 from roleml.core.role.types import Stateful
 from roleml.library.rounds.planner import FixedTrainingPlanner
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import EncodeError
-from roleml.simulation.groups.client import Client
+from roleml.simulation.groups.roster import ClientRecord
+from roleml.simulation.groups.workload import Workload
 
-#: The limit for a state without checkpoints. That of a generator which shuffles has about 3,000 bytes.
+#: The limit for a state without checkpoints. The state of a generator that shuffles has about 3,000 bytes.
 MOST_BYTES = 32_000
 
 
 class State(NamedTuple):
     """The state of a client after a task."""
 
-    #: None if it has not changed, or is not known
+    #: None if the state has not changed, or cannot be exported
     content: bytes | None
     #: why the client cannot continue elsewhere, as the rest of a sentence that begins with its name
     objection: str = ""
 
 
+class _FileVersion(NamedTuple):
+    nbytes: int
+    inode: int
+    modified_ns: int
+
+
 def checkpoint_of(folder: Path, client: str) -> Path:
+    """Return the path of a client's checkpoint file in a folder."""
     return folder / f"{client}{SUFFIX}"
 
 
-class States:
+class StateExporter:
     """The source of the states of one group's clients. `folder` has their checkpoints, if they keep any."""
 
     def __init__(self, folder: Path | None) -> None:
         self.folder = folder
         self._codec = Codec()
-        #: the version of each file that was sent
-        self._sent: dict[str, tuple[int, ...]] = {}
-        self._can_move = True
+        self._sent_versions: dict[str, _FileVersion] = {}
+        self._can_group_move = True
 
-    def nbytes(self, name: str) -> int:
-        """Return the size of a client's checkpoint, if that has to be sent."""
-        version = self._new_version(name)
-        return version[0] if version else 0
+    def unsent_checkpoint_bytes(self, name: str) -> int:
+        """Return the size of a client's checkpoint if it has changed since its last export, and else 0."""
+        version = self._unsent_version(name)
+        if version is None:
+            return 0
+        return version.nbytes
 
-    def of(self, client: Client) -> State:
+    def export(self, client: ClientRecord) -> State:
         """Return the state of a client whose task has ended."""
-        name, roles = client.profile.name, client.roles
-        is_masked = any(getattr(getattr(each, "updates", None), "summed", False) for each in roles.values())
-        objection = "takes part in secure sums, whose masks are never stored" if is_masked else ""
+        objection = ""
+        if any(training.updates.summed for training in client.trainings.values()):
+            objection = "takes part in secure sums, whose masks are never stored"
         if self.folder is not None:
-            if (version := self._new_version(name)) is None:
-                return State(None, objection)
-            self._sent[name] = version
-            return State(checkpoint_of(self.folder, name).read_bytes(), objection)
-        if not self._can_move:  # one objection holds for the whole group
+            return State(self.read_unsent_checkpoint(client.ctx.profile.name), objection)
+        if not self._can_group_move:  # one objection holds for the whole group
             return State(None)
-        state = State(None, objection) if objection else self._without_model(client)
+        if objection:
+            state = State(None, objection)
+        else:
+            state = self._export_without_model(client)
         if state.objection:
-            self._can_move = False
+            self._can_group_move = False
         return state
 
-    def _new_version(self, name: str) -> tuple[int, ...] | None:
-        if self.folder is None or not (path := checkpoint_of(self.folder, name)).exists():
+    def read_unsent_checkpoint(self, name: str) -> bytes | None:
+        """Return the content of a client's checkpoint, or None if it has not changed since the last call."""
+        version = self._unsent_version(name)
+        if self.folder is None or version is None:
             return None
-        found = path.stat()
-        version = found.st_size, found.st_ino, found.st_mtime_ns
-        return None if version == self._sent.get(name) else version
+        self._sent_versions[name] = version
+        return checkpoint_of(self.folder, name).read_bytes()
 
-    def _without_model(self, client: Client) -> State:
+    def _unsent_version(self, name: str) -> _FileVersion | None:
+        """Return the version of a client's checkpoint, or None if there is none, or it has been sent."""
+        if self.folder is None:
+            return None
+        path = checkpoint_of(self.folder, name)
+        if not path.exists():
+            return None
+        status = path.stat()
+        version = _FileVersion(status.st_size, status.st_ino, status.st_mtime_ns)
+        if version == self._sent_versions.get(name):
+            return None
+        return version
+
+    def _export_without_model(self, client: ClientRecord) -> State:
         parts = {}
-        for name, role in client.roles.items():
-            with role.quiescent():
-                borrowed = client.borrowers[name].state() if name in client.borrowers else None
-                if what := next(_unsaved(role), "a model of its own" if borrowed is None else ""):
-                    return State(None, f"has {what}, and the run has no checkpoints")
-                elements = _elements(role)
-                model = elements.pop("model")
-                model.swap(_NoModel())
-                try:
-                    own = role.state_dict() if isinstance(role, Stateful) else None
-                finally:
-                    model.swap(None)
-                parts[name] = borrowed, own, {key: each.state_dict() for key, each in elements.items()}
+        for role_name, training in client.trainings.items():
+            with training.lock:
+                unsaved = _describe_unsaved_state(training.workload)
+                if unsaved:
+                    return State(None, f"has {unsaved}, and the run has no checkpoints")
+                borrower = client.borrowers.get(role_name)
+                if borrower is None or borrower.owns_model:
+                    return State(None, "has a model of its own, and the run has no checkpoints")
+                elements = training.workload.all_elements()
+                del elements["model"]
+                element_states = {name: element.state_dict() for name, element in elements.items()}
+                parts[role_name] = (borrower.state_dict(), training.state_without_model(), element_states)
         try:
-            frame = self._codec.encode(parts).to_frame()
+            content = self._codec.encode(parts).to_frame()
         except EncodeError as error:
             return State(None, f"has a state that cannot be sent: {error}")
-        if len(frame) > MOST_BYTES:
-            text = f"has more than {MOST_BYTES:,} bytes of state, and the run has no checkpoints"
-            return State(None, text)
-        return State(frame)
+        if len(content) > MOST_BYTES:
+            return State(None, f"has more than {MOST_BYTES:,} bytes of state, and the run has no checkpoints")
+        return State(content)
 
 
-def restore(client: Client, content: bytes) -> None:
-    """Give a new client without checkpoints the content of a `State`."""
+def restore_state(client: ClientRecord, content: bytes) -> None:
+    """Give a new client without checkpoints the content of a `State` from another process."""
+    parts = Codec().decode(Body.from_frame(content))
     with client.ctx.activate():
-        for name, (borrowed, own, states) in Codec().decode(Body.from_frame(content)).items():
-            role = client.roles[name]
-            client.borrowers[name].restore(borrowed)
-            for key, element in _elements(role).items():
-                element.load_state_dict(states.get(key, {}))
-            if isinstance(role, Stateful):
-                role.load_state_dict(own)
+        for role_name, (borrower_state, training_state, element_states) in parts.items():
+            training = client.trainings[role_name]
+            client.borrowers[role_name].load_state_dict(borrower_state)
+            for name, element in training.workload.all_elements().items():
+                element.load_state_dict(element_states.get(name, {}))
+            training.load_state_dict(training_state)
 
 
-class _NoModel:
-    """A stand-in that saves itself, so that a role neither makes a model nor saves its parameters."""
-
-    def state_dict(self) -> dict[str, Any]:
-        return {}
-
-    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        """Do nothing."""
-
-
-def _elements(role: Role) -> dict[str, ElementInstance[Any]]:
-    found = {name: getattr(role, attribute) for name, attribute in type(role).elements.items()}
-    return {name: each for name, each in found.items() if isinstance(each, ElementInstance)}
-
-
-def _unsaved(role: Role) -> Iterator[str]:
-    """Yield the parts of a role that may have a state, and do not tell it."""
+def _describe_unsaved_state(workload: Workload) -> str:
+    """Name an element or algorithm that may have a state but cannot export it. Return "" if there is none."""
     from roleml.library.algorithms.registry import unsaved_attributes  # needs NumPy
     from roleml.library.rounds.memory import Memory
 
-    loader = getattr(sys.modules.get("torch.utils.data"), "DataLoader", list)  # a trainer saves its order
-    known = Stateful, list, tuple, loader, FixedTrainingPlanner, type(None)
-    if not isinstance(role, Stateful):
-        yield f"the role {role.name!r} without 'state_dict'"
-    for name, element in _elements(role).items():
-        if isinstance(value := element.resident, Memory):
+    loader_class = getattr(sys.modules.get("torch.utils.data"), "DataLoader", list)  # see `shuffling_states`
+    exportable = (Stateful, list, tuple, loader_class, FixedTrainingPlanner, type(None))
+    for name, element in workload.all_elements().items():
+        value = element.resident
+        if isinstance(value, Memory):
             if unsaved_attributes(value.algorithm):
-                yield "an algorithm with a state"
-        elif name != "model" and not isinstance(value, known):
-            yield f"the element {name!r} without 'state_dict'"
+                return "an algorithm with a state"
+        elif name != "model" and not isinstance(value, exportable):
+            return f"the element {name!r} without 'state_dict'"
+    return ""

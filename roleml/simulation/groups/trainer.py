@@ -1,10 +1,9 @@
-"""The group trainer: a role that runs the tasks of many simulated clients, which are not actors."""
+"""The group trainer: a role that runs the local training of many simulated clients."""
 
 from __future__ import annotations
 
-import threading
-from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.reports import Report
@@ -12,73 +11,67 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
-from roleml.simulation.groups.client import Client, Surroundings
-from roleml.simulation.groups.replies import Replies
-from roleml.simulation.groups.states import States, restore
-from roleml.simulation.groups.work import Work
+from roleml.shared.accounting.payloads import payload_bytes
+from roleml.simulation.groups.loops import ClientLoops
+from roleml.simulation.groups.replies import ReplyWriter
+from roleml.simulation.groups.reports import client_report
+from roleml.simulation.groups.roster import Configs, LogMetrics, Roster
+from roleml.simulation.groups.states import StateExporter, restore_state
+from roleml.simulation.groups.tasks import ClientTask, MarkBusy, run_task
 
 if TYPE_CHECKING:
-    from roleml.simulation.groups.stacked import Stacks
+    from roleml.simulation.groups.stacked import StackTrainer
 
 
 #: The name of the role in the actor of a group.
 ROLE = "trainer"
-#: Keys that a simulation adds to configurations: a group's clients, and each client's group trainer.
-CLIENTS, GROUPS = "clients", "group_trainers"
-#: Up to this number, all clients are made at the start. The report of the run then lists all of them.
-FEW = 200
+#: The key in the configuration of a group's actor that has the configurations of its clients.
+CLIENTS = "clients"
+#: The key in the configurations of other actors that has each client's group trainer.
+GROUPS = "group_trainers"
+#: Up to this number, all clients are created at the start. The report of the run then lists all of them.
+FEW_CLIENTS = 200
 
 
 class GroupTrainer(Role):
     """A role that stands for many clients. A `ClientPool` sends it one task for all of them.
 
-    Each client is the role that its configuration names, with its own name, data, seeds and state. It is made
-    when it is first asked. Clients without a state in their model borrow one: see `Lender`.
+    A client is neither an actor nor a role, but a `ClientTraining` with its own name, data, seeds and state.
 
     Args:
-        configs: the configuration of each client's actor, by name.
+        configs: the configuration that each client's actor would have, by name.
     """
 
-    def __init__(self, configs: Mapping[str, Mapping[str, Any]], surroundings: Surroundings) -> None:
+    def __init__(self, configs: Configs, mark_busy: MarkBusy, log_metrics: LogMetrics) -> None:
         super().__init__()
-        self._configs, self._surroundings = configs, surroundings
-        self._replies: dict[str, Replies] = {}
-        self._clients: dict[str, Client] = {}
-        self._work: dict[str, Work] = {}
-        self._stacks: Stacks | None = None
-        self._making = threading.Lock()
+        self.roster = Roster(configs, lambda: self.ctx, log_metrics)
         #: set this if the replies must have the states of the clients
-        self.states: States | None = None
+        self.states: StateExporter | None = None
+        self._mark_busy = mark_busy
+        self._stack_trainer: StackTrainer | None = None
+        self._open_calls: dict[str, tuple[ClientLoops, ReplyWriter]] = {}
 
     def use_stacks(self, size: int) -> None:
-        """Train the models of up to so many clients as one computation."""
-        from roleml.simulation.groups.stacked import Stacks  # needs NumPy
+        """Train the models of up to `size` clients as one computation."""
+        from roleml.simulation.groups.stacked import StackTrainer  # needs NumPy
 
-        self._stacks = Stacks(self.client, size)
+        self._stack_trainer = StackTrainer(self.roster, self._mark_busy, size)
 
     def prepare(self) -> None:
-        """Make the first client, so that errors come early. Make all if they are few, or have checkpoints."""
-        for name in self._configs:
-            if not self.client(name).keeps_checkpoints and len(self._configs) > FEW:
+        """Create the first client, so that errors come early. Create all if few, or with checkpoints."""
+        for name in self.roster.configs:
+            client = self.roster.get_or_create(name)
+            if client.checkpoints is None and len(self.roster.configs) > FEW_CLIENTS:
                 break
 
-    def adopt(self, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]) -> None:
-        """Also stand for the clients of a lost group. Each continues from its checkpoint, or its `State`."""
-        self._configs = ChainMap(dict(configs), self._configs)  # type: ignore[arg-type]  # it is only read
+    def adopt(self, configs: Configs, states: Mapping[str, bytes]) -> None:
+        """Take over the clients of a lost group. Each continues from its checkpoint or its exported state."""
+        self.roster.add_configs(configs)
         for name, config in configs.items():
             if name in states:
-                restore(self.client(name), states[name])
+                restore_state(self.roster.get_or_create(name), states[name])
             elif config.get("checkpoint"):
-                self.client(name)
-
-    def client(self, name: str) -> Client:
-        """Return a client. Make it if this is its first use."""
-        if (found := self._clients.get(name)) is not None:
-            return found
-        with self._making:
-            if name not in self._clients:
-                self._clients[name] = Client(self._configs[name], self.ctx, self._surroundings)
-            return self._clients[name]
+                self.roster.get_or_create(name)
 
     @Task(expand=True)
     def ask(
@@ -87,52 +80,75 @@ class GroupTrainer(Role):
         call: str,
         channel: str,
         key: str,
-        calls: Sequence[tuple[str, str, Mapping[str, Any], int]],
+        requests: Sequence[tuple[str, str, Mapping[str, Any], int]],
         payloads: Sequence[Mapping[str, Any]],
         terms: Mapping[int, Mapping[str, Any]],
     ) -> dict[str, Any]:
         """Run a task of some clients. Return their outcomes, or the first ones if they take much memory.
 
-        Each of the `calls` has a client's actor and role, its args, and the index of its `payloads`. The
-        updates for an index with `terms` come back as one sum.
+        Args:
+            call: an id, with which the task `continue` fetches the remaining outcomes.
+            requests: for each client, its name, the name of its role, its args, and an index of `payloads`.
+            terms: for the indices whose updates may come back as one sum, see `PartialSum.from_terms`.
         """
-        from roleml.simulation.groups.summing import GroupSum  # needs NumPy
+        from roleml.library.rounds.partial_sum import PartialSum  # needs NumPy
 
         if self.states and self.states.folder and not key:  # a lost sum could not be made again
             terms = {}
-        sums = {i: GroupSum(self, payloads[i]["update"], each) for i, each in terms.items()}
-        sum_of = {RoleInstanceID(actor, role): sums[i] for actor, role, _, i in calls if i in sums}
-        self._replies[call] = Replies(sum_of, self.states, self._clients.get)
-        messages = {RoleInstanceID(actor, role): Message(args, payloads[i]) for actor, role, args, i in calls}
-        work = self._work[call] = Work(self.client, caller, channel, key, messages, self._stacks)
-        work.served = self._replies[call].served
-        return self._reply(call, work)
+        sums = {
+            index: PartialSum.from_terms(self, payloads[index]["update"], terms[index]) for index in terms
+        }
+        sizes = list(map(payload_bytes, payloads))
+        tasks = []
+        sum_by_client = {}
+        for actor_name, role_name, args, index in requests:
+            client = RoleInstanceID(actor_name, role_name)
+            tasks.append(
+                ClientTask(caller, client, channel, key, Message(args, payloads[index]), sizes[index])
+            )
+            if index in sums:
+                sum_by_client[client] = sums[index]
+
+        run: Callable[[ClientTask], tuple[Any, int]] = self._run_task
+        if self._stack_trainer is not None and channel == "train2":
+            run = partial(self._stack_trainer.run_task, self._stack_trainer.divide(tasks))
+        writer = ReplyWriter(sum_by_client, self.states, self.roster)
+        self._open_calls[call] = (ClientLoops(tasks, run, writer.shrink_answer), writer)
+        return self._next_reply(call)
 
     @Task("continue", expand=True)
     def continue_call(self, _: RoleInstanceID, call: str) -> dict[str, Any]:
         """Return further outcomes of an earlier `ask`."""
-        self.require(call in self._work, f"{self.id} has no open call {call}")
-        return self._reply(call, self._work[call])
+        self.require(call in self._open_calls, f"{self.id} has no open call {call}")
+        return self._next_reply(call)
 
-    def _reply(self, call: str, work: Work) -> dict[str, Any]:
+    def _run_task(self, task: ClientTask) -> tuple[Any, int]:
+        return run_task(self.roster.get_or_create(task.target.actor_name), task, self._mark_busy)
+
+    def _next_reply(self, call: str) -> dict[str, Any]:
+        """Wait for the next reply to an open call. Forget the call after its last reply."""
+        loops, writer = self._open_calls[call]
         try:
-            return self._replies[call].of(work.next_reply(), is_last=work.is_over)
+            outcomes = loops.take_outcomes()
+            return writer.write_reply(outcomes, is_last=loops.is_finished)
         finally:
-            if work.is_over:
-                self._work.pop(call, None)
-                self._replies.pop(call, None)
+            if loops.is_finished:
+                self._open_calls.pop(call, None)
 
-    def reports(self, own: Report) -> dict[str, Report]:
-        """Return a report for each client that has been made, given that of this role's actor."""
-        return {name: client.report(own) for name, client in self._clients.copy().items()}
+    def client_reports(self, group_report: Report) -> dict[str, Report]:
+        """Return a report for each client that has been created, given that of this role's actor."""
+        clients = self.roster.created.copy()
+        return {name: client_report(client, group_report) for name, client in clients.items()}
 
-    def describe(self, describe: Callable[[Mapping[str, Role]], Any]) -> dict[str, Any]:
-        """Describe the roles of all clients. They have the same ones, so only the first is asked."""
-        return dict.fromkeys(self._configs, describe(self.client(next(iter(self._configs))).roles))
+    def client_role_classes(self) -> dict[str, type[Role]]:
+        """Return the configured role classes of the first client, by name. All clients have these names."""
+        first = self.roster.get_or_create(next(iter(self.roster.configs)))
+        return {name: training.workload.blueprint.role_class for name, training in first.trainings.items()}
 
     def close(self, timeout_s: float) -> None:
-        """Cancel the work that nobody has fetched, and wait for it. Afterwards, no checkpoints are saved."""
-        for work in list(self._work.values()):
-            work.end(timeout_s)
-        for client in self._clients.copy().values():
-            client.close()
+        """Cancel the open calls, and wait for their running clients. Afterwards, no checkpoints are saved."""
+        for loops, _ in list(self._open_calls.values()):
+            loops.cancel_and_wait(timeout_s)
+        for client in self.roster.created.copy().values():
+            if client.checkpoints is not None:
+                client.checkpoints.close()

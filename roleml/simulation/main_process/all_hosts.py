@@ -113,7 +113,7 @@ class Hosts:
             choose_dormant(experiment, every) if all_here and not (self.bare or grouping.members) else {}
         )
         configs = self._configs = {
-            each["name"]: _from_here(each) for each in grouping.configs(every, dormant)
+            each["name"]: _from_here(each) for each in grouping.actor_configs(every, dormant)
         }
         shares = spread(configs, experiment.workers + experiment.remote_workers)
         self._remote = shares[: experiment.remote_workers]

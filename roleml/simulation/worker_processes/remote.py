@@ -33,8 +33,8 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Host, Returned, Stopped
-from roleml.simulation.groups.choice import Configs
-from roleml.simulation.groups.states import States, checkpoint_of
+from roleml.simulation.groups.roster import Configs
+from roleml.simulation.groups.states import StateExporter, checkpoint_of
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.worker_processes.handles import LAST_S, Answer, BaseWorker, WorkerEndedError
 from roleml.simulation.worker_processes.serving import Setup, carry_out_calls, hosted_names
@@ -208,7 +208,7 @@ class _RemoteHost(Host):
     def build(self) -> None:
         super().build()
         for group in filter(None, (process.group for process in self.processes.values())):
-            group.states = States(self._folder if self._experiment.actor.get("checkpoint") else None)
+            group.states = StateExporter(self._folder if self._experiment.actor.get("checkpoint") else None)
 
     def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
         super().adopt(group, self._saving_here(configs), states)

@@ -23,9 +23,10 @@ from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain
 from roleml.shared.waiting import Milestone
 from roleml.simulation.actors.host import Host
-from roleml.simulation.groups.choice import Configs, Grouping
+from roleml.simulation.groups.choice import Grouping
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.lifeline import Lifeline
+from roleml.simulation.groups.roster import Configs
 from roleml.simulation.groups.states import checkpoint_of
 from roleml.simulation.groups.trainer import ROLE
 from roleml.simulation.worker_processes.handles import Answer, BaseWorker, WorkerEndedError

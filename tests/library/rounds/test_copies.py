@@ -23,7 +23,6 @@ from roleml.library.compat import declared
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
-from roleml.simulation.groups.lending import _algorithm_to_inspect
 from tests.actors import DEADLINE_S
 from tests.library.conftest import Caller
 
@@ -148,8 +147,7 @@ def copy_of(algorithm):
 
 def shortcuts_of(algorithm):
     """Return the `mu` of its stacks, whether it checks answers, and whether its clients are inspected."""
-    trainer = SimpleNamespace(round_memory=SimpleNamespace(resident=SimpleNamespace(algorithm=algorithm)))
-    is_inspected = _algorithm_to_inspect(trainer) is algorithm
+    is_inspected = not declared(algorithm, "keeps_only_copies")
     return mu_of(algorithm), declared(algorithm, "checks_answers"), is_inspected
 
 

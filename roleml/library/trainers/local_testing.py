@@ -1,0 +1,93 @@
+"""A client's tests of a model on its own data. `LocalTrainer` is the counterpart for training."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
+
+from roleml.core.role.base import Role
+from roleml.core.role.elements import Element
+from roleml.core.role.types import Stateful
+from roleml.library.data.counting import Passes, count_samples
+from roleml.library.models.bases import Testable
+from roleml.library.rounds.current_client import as_client
+from roleml.library.rounds.scores import Tally
+from roleml.library.rounds.uncertainty import has_groups
+
+
+class LocalTester:
+    """The tests of one client. Use it in one thread at a time."""
+
+    def __init__(self, role: Role, get_model: Callable[[], Any]) -> None:
+        self._role = role
+        self._get_model = get_model
+        self._passes = Passes()
+
+    def test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
+        """Return the model's metrics on a dataset, and the number of samples (1 if it is unknown).
+
+        Raises:
+            TypeError: the dataset is not implemented, or the model cannot be tested.
+        """
+        name = self._role.name
+        if not data.implemented:
+            raise TypeError(f"role {name!r} cannot test: its element 'dataset-test' is not implemented")
+        model = self._get_model()
+        if not isinstance(model, Testable):
+            raise TypeError(f"role {name!r} cannot test: {type(model).__qualname__} has no method 'test'")
+        with self._passes.over(data()) as dataset, as_client(self._role, dataset):
+            metrics = model.test(dataset)
+        if self._passes.samples is None:
+            return metrics, 1
+        return metrics, self._passes.samples
+
+    def evaluate(
+        self,
+        loaded_model: AbstractContextManager[None],
+        test_data: Element[Any],
+        validation_data: Element[Any] | None,
+        part: str | None,
+        scores: Sequence[str],
+    ) -> tuple[dict[str, Any], dict[str, Any] | None]:
+        """Return the answer to the task `evaluate`, and the metrics to report, or None if no test has run.
+
+        Within the context `loaded_model`, the model must have the parameters that are to be tested.
+        """
+        self._role.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
+        answer: dict[str, Any] = {"data_size": 0, "metrics": {}}
+        data = test_data
+        if part:
+            answer["part"] = part
+        elif validation_data is not None:
+            answer["part"] = "validation"
+            data = validation_data
+        with loaded_model:
+            if data.implemented and count_samples(data()) == 0:
+                return answer, None
+            metrics, samples = self.test(data)
+            if scores:
+                answer["tally"] = Tally(scores).count(self._get_model(), data()).to_message()
+            if part == "test" and has_groups(data()):
+                answer["has_groups"] = True
+        if samples:
+            answer.update(data_size=samples, metrics=metrics)
+        return answer, metrics
+
+
+@contextmanager
+def restoring_model(model: Any) -> Iterator[None]:
+    """Restore a model after the block, including the state of its optimiser if it is `Stateful`."""
+    if isinstance(model, Stateful):
+        state = model.state_dict()
+        try:
+            yield
+        finally:
+            model.load_state_dict(state)
+    else:
+        params = copy.deepcopy(model.get_params())
+        try:
+            yield
+        finally:
+            model.set_params(params)

@@ -1,0 +1,139 @@
+"""The configuration of a client's trainer, parsed once for all clients that have the same one."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from roleml.core.actor.callers import Callers
+from roleml.core.builders.errors import Problems
+from roleml.core.builders.role import RoleBuilder
+from roleml.core.logs import warn_once
+from roleml.core.role.elements import Element, ElementImplementation
+from roleml.core.role.naming import to_standardized_name
+from roleml.shared.importing import load_definition
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.training import ClientTraining
+
+logger = logging.getLogger("roleml.simulation")
+
+_ROLES = "roleml.library.trainers"
+_GROUPS = "roleml.simulation.groups"
+#: For each trainer role, the class that does its work in a group. Importing them needs NumPy or torch.
+#: A subclass or an edited copy of a role is not listed, since a group would skip its code.
+_TRAINING_CLASSES = {
+    f"{_ROLES}.epoch.EpochTrainer": f"{_GROUPS}.training.ClientTraining",
+    f"{_ROLES}.alone.LoneTrainer": f"{_GROUPS}.training.BaselineTraining",
+    f"{_ROLES}.records.RecordTrainer": f"{_GROUPS}.record_training.RecordTraining",
+}
+_ARGUMENTS = "constructor_args"
+
+
+def group_can_replace(role_class: type | None) -> bool:
+    """Return True if a group trainer can do the work of this role class without an instance of it."""
+    return role_class is not None and _dotted_name(role_class) in _TRAINING_CLASSES
+
+
+class Blueprint:
+    """The checked configuration of a trainer, for clients that differ only in their elements' arguments.
+
+    Raises:
+        ConfigError: as for an actor with this role.
+    """
+
+    def __init__(self, role_name: str, spec: Any) -> None:
+        builder = RoleBuilder(role_name, spec, path=("roles", role_name), checked=True)
+        problems = Problems()
+        builder.resolve(problems)
+        problems.raise_if_any()
+        for warning in builder.warnings:
+            warn_once(logger, str(warning))
+        assert builder.role_class is not None
+        self.role_class = builder.role_class
+        self.training_class: type[ClientTraining] = load_definition(
+            _TRAINING_CLASSES[_dotted_name(self.role_class)]
+        )
+        self.callers: Callers | None = None
+        if builder.callers is not None:
+            self.callers = Callers(builder.callers)
+        self._implementations = complete_implementations(builder)
+        self._outline = _without_argument_values(spec)
+        # Parsing copies the objects of a preset, and makes a constructor that is given by its type.
+        has_preset = RoleBuilder.find_element_preset(self.role_class) is not None
+        constructors = (element.get("constructor") for element in _element_specs(spec).values())
+        self._is_reusable = not has_preset and not any(isinstance(each, Mapping) for each in constructors)
+
+    def fits(self, spec: Any) -> bool:
+        """Return True if this blueprint also holds for another client, given its trainer's configuration."""
+        return self._is_reusable and are_equal_plain_values(_without_argument_values(spec), self._outline)
+
+    def declaration(self, element_name: str) -> Element[Any]:
+        """Return the declaration of an element in the trainer's role class."""
+        declaration: Element[Any] = getattr(self.role_class, self.role_class.elements[element_name])
+        return declaration
+
+    def implementations_for(self, spec: Any) -> dict[str, ElementImplementation]:
+        """Return the implementation of each element, with the arguments in one client's configuration."""
+        implementations = dict(self._implementations)
+        if self._is_reusable:
+            for key, element in _element_specs(spec).items():
+                if element.get(_ARGUMENTS):
+                    name = to_standardized_name(key)
+                    implementations[name] = replace(
+                        implementations[name], constructor_args=element[_ARGUMENTS]
+                    )
+        return implementations
+
+
+def complete_implementations(builder: RoleBuilder) -> dict[str, ElementImplementation]:
+    """Return the implementation of each element of a resolved role, with the defaults of its declaration."""
+    role_class = builder.role_class
+    assert role_class is not None
+    implementations = {}
+    for name, attribute in role_class.elements.items():
+        configured = builder.impls.get(name, ElementImplementation())
+        implementations[name] = configured.with_defaults(getattr(role_class, attribute))
+    return implementations
+
+
+def are_equal_plain_values(first: Any, second: Any) -> bool:
+    """Compare strings, numbers, and lists and mappings of them. Any other object equals only itself."""
+    if first is second:
+        return True
+    if type(first) is not type(second):
+        return False
+    if type(first) in (str, int, float):
+        return bool(first == second)
+    if isinstance(first, list | tuple):
+        return len(first) == len(second) and all(map(are_equal_plain_values, first, second))
+    if isinstance(first, Mapping):
+        return list(first) == list(second) and all(
+            map(are_equal_plain_values, first.values(), second.values())
+        )
+    return False
+
+
+def _element_specs(spec: Any) -> dict[str, Mapping[str, Any]]:
+    """Return those elements in a role's configuration that are written as mappings, by their keys."""
+    if not isinstance(spec, Mapping):
+        return {}
+    elements = spec.get("impl") or {}
+    return {key: element for key, element in elements.items() if isinstance(element, Mapping)}
+
+
+def _without_argument_values(spec: Any) -> Any:
+    """Return a role's configuration in which the `constructor_args` of elements are only lists of names."""
+    outlines = {
+        key: {**element, _ARGUMENTS: list(element.get(_ARGUMENTS) or ())}
+        for key, element in _element_specs(spec).items()
+    }
+    if not outlines:
+        return spec
+    return {**spec, "impl": {**spec["impl"], **outlines}}
+
+
+def _dotted_name(cls: type) -> str:
+    return f"{cls.__module__}.{cls.__qualname__}"

@@ -1,0 +1,120 @@
+"""One client's part of a group's task: a method call on its local training."""
+
+from __future__ import annotations
+
+import copy
+import uuid
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from roleml.core.actor.callers import require_allowed
+from roleml.core.actor.calls import missing_channel_error, record_failure
+from roleml.core.actor.idempotency import TaskName
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.channels import MARK
+from roleml.core.role.exceptions import CallerError
+from roleml.core.role.types import Message
+from roleml.shared.accounting.payloads import payload_bytes
+from roleml.simulation.groups.roster import ClientRecord
+
+if TYPE_CHECKING:
+    from roleml.simulation.groups.training import ClientTraining
+
+#: Returns a context in which the simulation counts a client as busy, and keeps its model in memory.
+MarkBusy = Callable[["ClientTraining"], AbstractContextManager[None]]
+
+_IMMUTABLE_TYPES = frozenset({type(None), bool, int, float, str})
+
+
+class ClientTask(NamedTuple):
+    """A task for one client. The tasks of other clients may have the same `message`."""
+
+    caller: RoleInstanceID
+    target: RoleInstanceID
+    channel: str
+    #: see `Role.call_task`
+    key: str
+    message: Message
+    request_bytes: int
+
+
+def training_for(client: ClientRecord, task: ClientTask) -> ClientTraining:
+    """Return the training that a task addresses. Raises CallerError if it is missing, or bars the caller."""
+    actor_name, role_name = task.target
+    training = client.trainings.get(role_name)
+    if training is None:
+        raise CallerError(f"actor {actor_name} hosts no role named {role_name!r}")
+    callers = training.workload.blueprint.callers
+    if callers is not None:
+        require_allowed(client.ctx, callers, task.caller, task.target, task.channel)
+    return training
+
+
+def has_stored_answer(client: ClientRecord, task: ClientTask) -> bool:
+    """Return True if the client's checkpoint has the answer to a task, which then does not run again."""
+    name = TaskName(task.caller, task.target.instance_name, task.channel, task.key)
+    return client.checkpoints is not None and client.checkpoints.has_done(name)
+
+
+def run_task(client: ClientRecord, task: ClientTask, mark_busy: MarkBusy) -> tuple[Any, int]:
+    """Return a client's answer to a task, and its payload bytes. Raises what the client's actor would."""
+    training = training_for(client, task)
+    role_name = task.target.instance_name
+    role_class = training.workload.blueprint.role_class
+    method_name = role_class.tasks.get(task.channel)
+    if method_name is None:
+        raise missing_channel_error(role_class, task.target, task.channel, "task")
+    traffic = client.traffic[task.caller, role_name, task.channel]
+    traffic.calls += 1
+    traffic.request_bytes += task.request_bytes
+    with mark_busy(training), training.lock, client.stats.handling(role_name, task.channel) as began_s:
+        try:
+            answer = _call_method(client, training, method_name, task)
+        except (Exception, SystemExit) as error:  # the user's code may raise anything
+            raise record_failure(client.stats, task.target, task.channel, error) from error
+        client.stats.done(role_name, task.channel, began_s)
+    answer_bytes = payload_bytes(answer)
+    traffic.answer_bytes += answer_bytes
+    return answer, answer_bytes
+
+
+def _call_method(client: ClientRecord, training: ClientTraining, method_name: str, task: ClientTask) -> Any:
+    """Call a training's method with a borrowed model, or with its own model and then save a checkpoint."""
+
+    def call(has_borrowed_model: bool) -> Any:
+        message = _private_copy(task.message, shares_arrays=has_borrowed_model)
+        return getattr(training, method_name)(task.caller, message)
+
+    role_name = task.target.instance_name
+    if role_name in client.borrowers:
+        return client.borrowers[role_name].run_with_model(task.message, call)
+    if client.checkpoints is not None:
+        handler = getattr(training.workload.blueprint.role_class, method_name)
+        saves = getattr(handler, MARK).checkpoint
+        if saves or task.key:
+            task_id = uuid.uuid4().hex
+            name = TaskName(task.caller, role_name, task.channel, task.key or task_id)
+            work = partial(call, has_borrowed_model=False)
+            return client.checkpoints.serve(role_name, work, save=saves, task=name, task_id=task_id)
+    return call(has_borrowed_model=False)
+
+
+def _private_copy(message: Message, *, shares_arrays: bool) -> Message:
+    """Return a message that a client may change.
+
+    With `shares_arrays`, the arrays in the payload `update` are copied only if steps for updates get them.
+    """
+    args = _deep_copy(message.args)
+    if not shares_arrays or args.get("updates"):
+        return Message(args, _deep_copy(message.payloads))
+    payloads = _deep_copy({**message.payloads, "update": None})
+    payloads["update"] = dict(message.payloads["update"])
+    return Message(args, payloads)
+
+
+def _deep_copy(values: Mapping[str, Any]) -> dict[str, Any]:
+    if _IMMUTABLE_TYPES.issuperset(map(type, values.values())):
+        return dict(values)
+    return copy.deepcopy(dict(values))

@@ -1,0 +1,252 @@
+"""The local training of a simulated client: an object that gives the answers of an `EpochTrainer`."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import cached_property
+from typing import Any, cast
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.base import Role
+from roleml.core.role.channels import ROUND_HINT
+from roleml.core.role.metrics import METRICS
+from roleml.core.role.types import Message
+from roleml.library.rounds.local_training import (
+    LocalTrainer,
+    Request,
+    drop_unused_gradients,
+    load_params,
+    names_of,
+)
+from roleml.library.rounds.memory import Memory
+from roleml.library.secure.role import machine_has_keys
+from roleml.library.trainers.alone import LoneRun
+from roleml.library.trainers.base import SENDS_ONLY_NOISE
+from roleml.library.trainers.local_testing import LocalTester, restoring_model
+from roleml.library.trainers.saved_state import params_to_save, restore_shuffling, shuffling_states
+from roleml.library.trainers.summing import (
+    REVEALS_ONLY_SUMS,
+    evaluation_for_sum,
+    require_secure_sum,
+    update_for_sum,
+)
+from roleml.simulation.groups.workload import Workload
+
+
+class ClientTraining(LocalTrainer):
+    """A `LocalTrainer` with its client's model and data. Hold `lock` while you use it.
+
+    It has a method for each task of `EpochTrainer`, with the same name, answer and errors. Its `state_dict`
+    is that of the role, so a checkpoint of either continues in the other.
+
+    Args:
+        log_metrics: records values for a client and a step.
+        options: those of the role.
+    """
+
+    #: for checkpoints: a trainer has no option `rounds`
+    configured_rounds: int | None = None
+    #: False if the epochs are not those of the model's own `train`, so that no stack can compute them
+    can_be_stacked = True
+
+    def __init__(
+        self,
+        workload: Workload,
+        log_metrics: Callable[[RoleInstanceID, int, Mapping[str, Any]], object],
+        **options: Any,
+    ) -> None:
+        super().__init__(cast("Role", workload), **options)
+        self.workload = workload
+        self.lock = threading.RLock()
+        #: the parameters that the next request will replace, so that an idle model need not keep them
+        self.replaced_params: frozenset[Any] = frozenset()
+        #: how often the role would have emitted each event, for the client's report
+        self.event_counts: Counter[str] = Counter()
+        #: set by a stack for one task: gets the model and the prefix of `run`, and replaces that method
+        self.finish_stacked_epochs: Callable[[Any, str], dict[str, Any]] | None = None
+        self._log_metrics = log_metrics
+        self._param_names: frozenset[Any] | None = None
+
+    # the tasks
+
+    def train(self, caller: RoleInstanceID, message: Message) -> Any:
+        """Train, and return only the new parameters."""
+        return self.update(self.workload.model(), self.workload.dataset(), Request.of(caller, message))
+
+    def train2(self, caller: RoleInstanceID, message: Message) -> dict[str, Any]:
+        """Train, and return the update with the number of samples and the metrics."""
+        return self.answer(self.workload.model(), self.workload.dataset(), Request.of(caller, message))
+
+    def test(self, caller: RoleInstanceID, message: Message) -> dict[str, Any]:
+        """Return the metrics of the client's current model on its test data."""
+        self.require_public()
+        metrics, _ = self._tester.test(self.workload.dataset_test, **_keywords_of(message))
+        self.event_counts["test-completed"] += 1
+        return metrics
+
+    def evaluate(self, caller: RoleInstanceID, message: Message) -> dict[str, Any]:
+        """Test the parameters in a message, and return the metrics with the number of samples."""
+        self.require_public()
+        return self._evaluate(**_keywords_of(message))
+
+    def evaluate_for_sum(self, caller: RoleInstanceID, message: Message) -> dict[str, Any]:
+        """Test like `evaluate`, but keep the result for a secure sum, and return only a receipt."""
+        self.require_public(within_sum=True)
+        answer = self._evaluate(**_keywords_of(message))
+        terms = evaluation_for_sum(answer, message.args.get("scores", ()))
+        receipt = None
+        if terms is not None:
+            request = ["evaluate", dict(message.args), dict(message.payloads)]
+            receipt = self._hold_terms(caller, terms, request=request, threshold=self.updates.threshold)
+        return {"part": answer.get("part"), "receipt": receipt}
+
+    def secure_sum(self, caller: RoleInstanceID, message: Message) -> Any:
+        """Return the client's message in one phase of the caller's secure sum."""
+        request = _keywords_of(message)
+        phase = request.pop("phase")
+        return self.memory().answer_phase(self._role, caller, phase, request)
+
+    def require_public(self, *, within_sum: bool = False) -> None:
+        """Raise CallerError if noise or secure sums forbid the client to reveal the result of a test."""
+        workload = self.workload
+        workload.require(not self.private, f"{workload.id} {SENDS_ONLY_NOISE}")
+        needs_sum = self.updates.summed or machine_has_keys()
+        workload.require(within_sum or not needs_sum, f"{workload.id} {REVEALS_ONLY_SUMS}")
+
+    @cached_property
+    def _tester(self) -> LocalTester:
+        return LocalTester(self._role, self.workload.model)
+
+    def _evaluate(
+        self, update: Any = None, part: str | None = None, scores: Sequence[str] = ()
+    ) -> dict[str, Any]:
+        validation_data: Any = self.workload.element("dataset-validation")
+        answer, metrics = self._tester.evaluate(
+            self._loaded_for_test(update), self.workload.dataset_test, validation_data, part, scores
+        )
+        if metrics is not None:
+            self.event_counts["test-completed"] += 1
+        return answer
+
+    @contextmanager
+    def _loaded_for_test(self, update: Any) -> Iterator[None]:
+        """Give the model the algorithm's personal weights, or else those in `update`, within a block."""
+        personal = self.memory().algorithm.personal
+        if personal is None and update is None:
+            yield
+            return
+        model = self.workload.model()
+        with restoring_model(model):
+            if personal is None:
+                self._load_params(model, update)
+            else:
+                model.load_state_dict(personal)
+            yield
+
+    def _load_params(self, model: Any, params: Any) -> frozenset[Any]:
+        """Load parameters that a server has sent, and return the names of those that were replaced."""
+        if not isinstance(params, Mapping):
+            model.set_params(params)
+            return frozenset()
+        if self._param_names is None:
+            self._param_names = names_of(model)
+        load_params(model, params, self._param_names)
+        return self._param_names.intersection(params)
+
+    def _hold_terms(self, caller: RoleInstanceID, terms: Mapping[str, Any], **options: Any) -> Any:
+        """Keep values for a secure sum, and return the receipt."""
+        return self.memory().hold(self.workload.id, caller, terms, signs=machine_has_keys(), **options)
+
+    # checkpoints
+
+    def quiescent(self) -> AbstractContextManager[Any]:
+        """Return the lock that a checkpoint holds while it reads this object."""
+        return self.lock
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**params_to_save(self.workload.model, self.workload.logger), **self.state_without_model()}
+
+    def state_without_model(self) -> dict[str, Any]:
+        """Return the count of epochs, and the states of the algorithm, the update steps and the shuffling."""
+        return {**super().state_dict(), "generators": shuffling_states(self.workload.dataset, self.epoch)}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        if "model" in state_dict:
+            self.workload.model().set_params(state_dict["model"])
+        super().load_state_dict(state_dict)
+        restore_shuffling(self.workload.dataset, state_dict.get("generators"))
+
+    # the hooks of `LocalTrainer`
+
+    def memory(self) -> Memory:
+        memory: Memory = self.workload.round_memory()
+        return memory
+
+    def accept(self, request: Request) -> None:
+        if machine_has_keys():
+            require_secure_sum(self.workload.id, request.caller, request.updates)
+        super().accept(request)
+
+    def load(self, model: Any, params: Any, caller: RoleInstanceID) -> None:
+        if params is None:
+            self.replaced_params = frozenset()
+        else:
+            self.replaced_params = self._load_params(model, params)
+
+    def run(self, model: Any, data: Any, request: Request, prefix: str) -> dict[str, Any]:
+        if self.finish_stacked_epochs is not None:
+            return self.finish_stacked_epochs(model, prefix)
+        workload = self.workload  # like the role, ask the elements again: they may act at every call
+        return self.run_epochs(
+            workload.model(),
+            workload.dataset(),
+            workload.planner(),
+            request.num_epochs,
+            request.options,
+            prefix,
+        )
+
+    def report(self, metrics: dict[str, Any], seconds: float) -> None:
+        super().report(metrics, seconds)
+        self.workload.logger.info("epoch %d: %s", self.epoch, metrics)
+        self.event_counts["epoch-completed"] += 1
+
+    def log(self, values: Mapping[str, Any]) -> None:
+        self.event_counts[METRICS] += 1
+        self._log_metrics(self.workload.id, self.epoch + 1, values)
+
+    def finish(self, model: Any) -> None:
+        if self.replaced_params:
+            drop_unused_gradients(model, self.memory().algorithm)
+
+    def count(self, data: Any) -> int | None:
+        return super().count(self.workload.dataset())
+
+    def hold(self, request: Request, trained: Any, samples: float, metrics: Mapping[str, Any]) -> Any:
+        terms, options = update_for_sum(self._role, self, request, trained, samples, metrics)
+        return self._hold_terms(request.caller, terms, **options)
+
+
+class BaselineTraining(ClientTraining):
+    """The local training that gives the answers of a `LoneTrainer`."""
+
+    def train_alone(self, caller: RoleInstanceID, message: Message) -> dict[str, Any]:
+        """Train all rounds from the first weights, and return the best model or its test."""
+        self.require_public()
+        self.epoch = -1
+        return LoneRun(**_keywords_of(message)).train(
+            self.workload.model(),
+            lambda options: self.train2(caller, Message(options, {})),
+            lambda args: self.evaluate(caller, Message(args, {})),
+            validates=self.workload.dataset_validation.implemented,
+        )
+
+
+def _keywords_of(message: Message) -> dict[str, Any]:
+    """Return the args and payloads of a message in one dict, without the hint at the round's number."""
+    keywords = {**message.args, **message.payloads}
+    keywords.pop(ROUND_HINT, None)
+    return keywords
