@@ -26,9 +26,10 @@ from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.trainers.epoch import EpochTrainer
-from roleml.shared.executors import shared_pool
+from roleml.shared.executors import ElasticPool, shared_pool
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import backend, loops, trainer
+from roleml.simulation.groups.blueprint import Blueprint
 from roleml.simulation.groups.tasks import ClientTask
 from roleml.simulation.groups.trainer import GroupTrainer
 from tests.actors import DEADLINE_S
@@ -323,7 +324,9 @@ def test_the_record_has_the_metrics_failures_and_calls_of_each_client(groups, tm
                 for name, own in roles.items()
             },
             "failure": {key: reports["client3"]["last_failure"][key] for key in ("where", "type", "text")},
-            "calls": sorted(map(str, reports["server"]["calls"])),
+            "calls": sorted(
+                str(call) for call in reports["server"]["calls"] if call["target"] != "server/aggregator"
+            ),
             "warnings": outcome.warnings,
         }
 
@@ -527,3 +530,32 @@ def test_a_call_that_is_cancelled_between_two_waves_ends(monkeypatch):
 def test_a_round_fails_if_all_clients_do(groups):
     with pytest.raises(HandlerError, match=f"{CLIENTS} of {CLIENTS} clients failed"):
         simulate(configuration({"kind": "none", "client": "text"}))
+
+
+def test_no_role_is_made_for_a_client(groups, monkeypatch):
+    monkeypatch.setattr(EpochTrainer, "attach", None)
+    assert simulate(configuration(clients=2)).result["weights"]
+
+
+@pytest.mark.parametrize("role", ["epoch", "record-trainer", "roleml.library.trainers.alone.LoneTrainer"])
+def test_a_local_training_has_each_task_of_the_role_that_it_replaces(role):
+    options = {"epsilon": 1.0, "epochs": 1} if role == "record-trainer" else {}
+    blueprint = Blueprint("trainer", {"class": role, "options": options})
+    assert set(blueprint.role_class.tasks.values()) <= set(dir(blueprint.training_class))
+
+
+@pytest.mark.parametrize("cores", [1, 3])
+def test_there_is_one_loop_for_each_core(cores, monkeypatch):
+    pool = ElasticPool(limit=cores, idle_s=0.01)
+    monkeypatch.setattr(loops, "shared_pool", lambda: pool)
+    clients = [RoleInstanceID(f"client{number}", "trainer") for number in range(12)]
+    tasks = [ClientTask(clients[0], client, "test", "", rml.Message({}, {}), 0) for client in clients]
+    side_by_side = threading.Barrier(cores)
+
+    def name_thread(task):
+        side_by_side.wait(DEADLINE_S)
+        return threading.get_ident(), 0
+
+    outcomes = loops.ClientLoops(tasks, name_thread, lambda _, answer, size: (answer, size)).take_outcomes()
+    assert [outcome.failure for outcome in outcomes] == [None] * 12
+    assert len({outcome.answer for outcome in outcomes}) == cores
