@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -137,6 +138,7 @@ def _concatenate_samples(
     sizes = [each.size for each in sample_sets]
     non_empty = [each for each in sample_sets if each.size]
     offsets = np.cumsum([0, *sizes])
+    bounds = offsets.tolist()
     if not non_empty:
         raise ValueError("the data have no samples")
 
@@ -146,10 +148,12 @@ def _concatenate_samples(
         `read(set number, positions in that set)` returns arrays such as `(x, y)`. Each is joined over the
         sets.
         """
+        wanted = indices.tolist()  # for the few indices of a batch, Python is faster than NumPy
+        first_set = bisect_right(bounds, min(wanted, default=0)) - 1
+        if wanted and max(wanted) < bounds[first_set + 1]:
+            return list(read(first_set, indices - offsets[first_set]))
         set_indices = np.searchsorted(offsets, indices, side="right") - 1
         used_sets = sorted(set(set_indices.tolist()))
-        if len(used_sets) == 1:
-            return list(read(used_sets[0], indices - offsets[used_sets[0]]))
         results = [read(at, indices[set_indices == at] - offsets[at]) for at in used_sets]
         _require_equal_shapes(arrays[0].shape[1:] for arrays in results)
         order = np.argsort(np.argsort(set_indices, kind="stable"))
@@ -332,8 +336,9 @@ def _wrap_arrays(x: Any, y: Any) -> _Samples:
     if array.dtype.kind != "f":
         return _Samples(size, array.__getitem__, y)
     for block in blocks(np.arange(size)):
-        non_finite = np.argwhere(~np.isfinite(array[block]))
-        if len(non_finite):
+        is_finite = np.isfinite(array[block])
+        if not is_finite.all():
+            non_finite = np.argwhere(~is_finite)
             raise ValueError(
                 f"sample {block[non_finite[0, 0]]} of x has NaN or infinity; replace such values, or pass a "
                 "DataFrame, whose missing values are filled in"

@@ -8,7 +8,7 @@ import sys
 import weakref
 import zlib
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence, Sized
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -25,6 +25,8 @@ from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
 
 #: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
+#: The types of the tables in which a layer or an optimiser keeps its hooks.
+_TABLES = (dict, set)
 
 
 class SharedModel:
@@ -43,6 +45,7 @@ class SharedModel:
         state = model.module.state_dict(keep_vars=True)
         self._weights = {id(state[name]): state[name] for name in names if torch.is_tensor(state.get(name))}
         self._layers = {id(layer): layer for layer in model.module.modules()}
+        self._weight_hooks = {identity: tensor_hooks(weight) for identity, weight in self._weights.items()}
         self._first_modes = self._training_flags()
         self.fingerprint = self._take_fingerprint()
         #: the objects by which code can tell this model from another one
@@ -147,7 +150,7 @@ class SharedModel:
         """Serialise the model's state without its weights, to detect changes. Return None if that fails."""
         file = io.BytesIO()
         try:
-            _Fingerprint(file, self._weights, self._layers).dump(vars(self.model))
+            _Fingerprint(file, self._weight_hooks, self._layers).dump(vars(self.model))
         except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then no
             return None
         return file.getvalue()
@@ -196,14 +199,16 @@ def set_modes(model: SimpleTorchModel, modes: bytes) -> None:
 class _Fingerprint(pickle.Pickler):
     """A pickler whose output is only compared. It also writes the state that pickles leave out."""
 
-    def __init__(self, file: io.BytesIO, weights: Collection[int], layers: Collection[int]) -> None:
+    def __init__(
+        self, file: io.BytesIO, weight_hooks: Mapping[int, Sequence[Sized]], layers: Collection[int]
+    ) -> None:
         """Create a pickler that writes a comparable snapshot of a model to `file`.
 
-        `weights` has the ids of tensors whose values are left out, and `layers` those of layers whose
-        `training` flag is left out.
+        `weight_hooks` has the `tensor_hooks` of the weights by their ids; their values are left out. `layers`
+        has the ids of the layers whose `training` flag is left out.
         """
         super().__init__(file)
-        self._weights = weights
+        self._weight_hooks = weight_hooks
         self._layers = layers
 
     def reducer_override(self, value: Any) -> Any:
@@ -216,16 +221,21 @@ class _Fingerprint(pickle.Pickler):
         if isinstance(value, type | ModuleType):
             return tuple, (id(value),)
         if isinstance(value, torch.Tensor):
-            if id(value) in self._weights:
+            if id(value) in self._weight_hooks:
                 values = None
+                hooks = self._weight_hooks[id(value)]
             else:
                 values = _checksum(value)
+                hooks = tensor_hooks(value)
             gradient = value.grad if value.is_leaf else None
-            hooks = map(len, tensor_hooks(value))
-            return tuple, (values, value.requires_grad, gradient, vars(value), *hooks)
+            return tuple, (values, value.requires_grad, gradient, vars(value), *map(len, hooks))
         if isinstance(value, nn.Module | Optimizer):
             # most attributes are empty tables of hooks
-            state = {name: attribute for name, attribute in vars(value).items() if not _is_empty(attribute)}
+            state = {
+                name: attribute
+                for name, attribute in vars(value).items()
+                if not isinstance(attribute, _TABLES) or attribute
+            }
             if id(value) in self._layers:
                 del state["training"]
             if isinstance(value, Optimizer):  # loading a state changes the order
@@ -242,7 +252,7 @@ class _ReferenceSearch(_Fingerprint):
 
     def __init__(self, weights: Mapping[int, torch.Tensor], layers: Collection[int]) -> None:
         """Prepare to search values for references to a model's `weights` and `layers`, both given by `id`."""
-        super().__init__(io.BytesIO(), weights, layers)
+        super().__init__(io.BytesIO(), {}, layers)
         storages = (weight.untyped_storage() for weight in weights.values())
         self._memory = [
             range(storage.data_ptr(), storage.data_ptr() + storage.nbytes()) for storage in storages
@@ -271,11 +281,6 @@ def _has_default_loading(layer: nn.Module) -> bool:
             if callable(member) and "load" in name and name.endswith("state_dict"):
                 return False
     return not hooks_at(layer.register_load_state_dict_pre_hook)
-
-
-def _is_empty(value: Any) -> bool:
-    """Tell whether a value is an empty dict or an empty set."""
-    return isinstance(value, dict | set) and not value
 
 
 def _checksum(tensor: torch.Tensor) -> tuple[Any, ...]:
