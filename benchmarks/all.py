@@ -1,6 +1,6 @@
 """Measure the project's targets for speed, and write the figures into docs/reference/measurements.md.
 
-    make bench [ARGS="--quick --only NAME --strict"]
+    make bench [ARGS="--quick --only NAME --turns N --strict"]
 
 Each run is appended to benchmarks/history.jsonl, and compared with the last one on a similar machine. Only
 counts, and ratios to something that was measured in the same run, are compared. With --strict, a result that
@@ -28,12 +28,15 @@ MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
 BENCHMARKS: dict[str, list[str]] = {
+    "real_models": [],
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
     "large_model": [],
     "week": [],
 }
+#: the benchmarks whose number of runs for each program can be set
+WITH_TURNS = ("real_models", "simulation")
 WORSE = 1.15
 
 
@@ -44,12 +47,14 @@ def commit() -> str:
     return done.stdout.strip()
 
 
-def measure(name: str, *, quick: bool) -> list[dict[str, Any]]:
+def measure(name: str, *, quick: bool, turns: int | None = None) -> list[dict[str, Any]]:
     """Run a benchmark, which prints its rows. Return the rows."""
     print(f"== {name}", flush=True)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "rows.json"
         command = [sys.executable, str(HERE / f"{name}.py"), "--json", str(file), *BENCHMARKS[name]]
+        if turns is not None and name in WITH_TURNS:
+            command += ["--turns", str(turns)]
         subprocess.run(command + (["--quick"] if quick else []), check=True)
         rows: list[dict[str, Any]] = json.loads(file.read_text(encoding="utf-8"))
         return rows
@@ -121,6 +126,7 @@ def main() -> int:
     parser.add_argument(
         "--only", choices=BENCHMARKS, action="append", metavar="NAME", help=", ".join(BENCHMARKS)
     )
+    parser.add_argument("--turns", type=int, help="runs of each simulation with each program (default: 3)")
     parser.add_argument("--strict", action="store_true", help="exit code 1 if a result has become worse")
     options = parser.parse_args()
     names = options.only or list(BENCHMARKS)
@@ -130,7 +136,7 @@ def main() -> int:
         "commit": commit(),
         "machine": machine(),
         "quick": options.quick,
-        "rows": {name: measure(name, quick=options.quick) for name in names},
+        "rows": {name: measure(name, quick=options.quick, turns=options.turns) for name in names},
     }
     before = last_like(run, read_history())
     with HISTORY.open("a", encoding="utf-8") as file:

@@ -14,13 +14,14 @@ from federated import BATCH, LEARNING_RATE, Task, new_module, samples_of
 from roleml import federated
 
 
-def simulate(task: Task) -> tuple[float, float]:
+def simulate(task: Task, architecture: str = "server") -> tuple[float, float]:
     """Return the seconds of the rounds, and no loss."""
     with tempfile.TemporaryDirectory() as folder:
         run = federated.train(
             new_module,
             [samples_of(client, task.samples) for client in range(task.clients)],
             model_args={"kind": task.model},
+            architecture=architecture,
             per_round=task.per_round,
             rounds=task.rounds,
             batch_size=BATCH,

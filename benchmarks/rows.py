@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-__all__ = ["Row", "machine", "report", "write", "write_between"]
+__all__ = ["Row", "at_most", "machine", "report", "write", "write_between"]
 
 
 @dataclass(frozen=True)
@@ -25,6 +25,13 @@ class Row:
     more_is_better: bool = False
     #: whether runs at different times can be compared: true for counts, and for ratios within a run
     comparable: bool = True
+
+
+def at_most(name: str, value: float, target: float | None, absolute: str = "", **more: bool) -> Row:
+    """Return a row whose value should not exceed `target`, if there is one."""
+    if target is None:
+        return Row(name, value, absolute=absolute, **more)
+    return Row(name, value, f"at most {target:g}", value <= target, absolute, **more)
 
 
 def machine() -> str:

@@ -301,7 +301,7 @@ class Check:
         """Warn of each pattern in a role's `callers`, its access list, that matches no actor."""
         for pattern in role.callers or ():
             actor_pattern = pattern.partition("/")[0]
-            if not match_actors(self.actors, actor_pattern):
+            if actor_pattern not in self.actors and not match_actors(self.actors, actor_pattern):
                 near = nearest(actor_pattern, self.actors)
                 hint = ""
                 if near:

@@ -41,6 +41,7 @@ class BatchTransform:
         augmentations = listed(options.augment) if part == "train" else []
         specs = [*augmentations, *listed(transforms)]
         self._transforms = list(map(_build_transform, specs))
+        self.types = tuple(map(type, self._transforms))
         self._schema = schema
         self._augment_count = len(specs) - len(listed(transforms))
 
@@ -201,6 +202,11 @@ class Batches(DatasetBatchView):
         self.is_random = self.__uses_sampler or bool(datasets is not None and datasets.is_random)
         #: random items of the other parts are the same in each pass, so that tests can be compared
         self.__is_fixed = self.is_random and not is_training
+
+    @property
+    def transform_types(self) -> tuple[type, ...]:
+        """The classes of the transforms that each sample passes, some of which may draw random numbers."""
+        return self.dataset.finish.types
 
     @property
     def number_of_batches(self) -> int:

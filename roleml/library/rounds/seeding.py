@@ -55,7 +55,8 @@ def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
             if isinstance(value, float | bool) and name != "training":
                 settings.append(value)
     is_random = getattr(data, "is_random", False) is True
-    return (type(model), type(data), is_random, *map(type, layers), *settings, *_functions_of(model))
+    data_kind = (type(data), is_random, getattr(data, "transform_types", ()))
+    return (type(model), data_kind, *map(type, layers), *settings, *_functions_of(model))
 
 
 def _layers_of(model: Any) -> list[Any]:
