@@ -90,7 +90,7 @@ def draw_diagram(app, diagram):
         # An image needs its own width, and a background for the dark theme.
         width = re.search(r'viewBox="\S+ \S+ (\S+)', svg)[1]
         svg = svg.replace('width="100%"', f'width="{width}"', 1)
-        svg = svg.replace("<style>", "<style>svg{background:white}", 1)
+        svg = svg.replace("background-color: transparent", "background-color: white", 1)
         file.write_text(svg, encoding="utf-8")
     return f"![The roles of this example, and their messages](/{name})"
 
