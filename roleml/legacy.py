@@ -284,6 +284,7 @@ RENAMED: dict[str, str] = {
     "roleml.library.short_form.tables.table_roles": "roleml.experiments.short_form.compat.table_roles",
     "roleml.library.short_form.tables.OF_FILES": "roleml.library.data.options.OF_FILES",
     "roleml.library.short_form.tables.forest_in": "roleml.library.prediction.saved.forest_in",
+    "roleml.simulation.workers.spread": "roleml.simulation.worker_processes.placement.divide_among_workers",
     "roleml.runs.compare.table.Table": "roleml.runs.compare.table.ComparisonTable",
     "roleml.library.script_clients.loop.Client": "roleml.library.rounds.current_client.Client",
 }

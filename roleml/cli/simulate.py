@@ -74,9 +74,9 @@ def register(commands: Any) -> None:
     add(
         "-w",
         "--workers",
-        type=at_least(1),
+        type=_parse_workers,
         metavar="N",
-        help="number of processes that share the clients; overrides the configuration (default: 1)",
+        help="number of processes that share the clients, or auto; overrides the configuration (default: 1)",
     )
     add(
         "--remote-workers",
@@ -169,15 +169,26 @@ def run(arguments: argparse.Namespace) -> int:
     return carry_out(experiment, arguments)
 
 
+def _parse_workers(text: str) -> int | str:
+    """Parse the value of `--workers`: a positive whole number, or "auto"."""
+    if text.lower() == "auto":
+        return "auto"
+    try:
+        return at_least(1)(text)
+    except argparse.ArgumentTypeError as error:
+        raise argparse.ArgumentTypeError(f"{error}; 'auto' chooses the number") from None
+
+
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
     from roleml.runs.notes import add_notes
     from roleml.simulation.command_line import begin, launch
     from roleml.simulation.virtual.caller import suggestion
+    from roleml.simulation.worker_processes.starting import starting_workers_early
 
     folder = overview = None
     broker, hint = _broker(arguments.broker)
-    with StopSignals() as signals:
+    with StopSignals() as signals, starting_workers_early(experiment):
         try:
             experiment, overview = _introduce(experiment, arguments)
             own = begin(

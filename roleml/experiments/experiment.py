@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from roleml.core.actor import rng_state
 from roleml.core.builders.actor import ActorBuilder
@@ -342,8 +342,16 @@ class Experiment:
 
     @property
     def workers(self) -> int:
-        """The number of processes that share the work; 1 if everything runs in this one."""
-        return self._options.workers
+        """The number of processes that share the work. For "auto", it is 1 until the run has chosen."""
+        workers = self._options.workers
+        if isinstance(workers, int):
+            return workers
+        return 1
+
+    @property
+    def has_auto_workers(self) -> bool:
+        """True if the simulation chooses the number of workers."""
+        return isinstance(self._options.workers, str)
 
     @property
     def remote_workers(self) -> int:
@@ -411,7 +419,7 @@ class Experiment:
         *,
         commands: Sequence[str] | None = None,
         seed: int | None = None,
-        workers: int | None = None,
+        workers: int | Literal["auto"] | None = None,
         remote_workers: int | None = None,
         batch: int | None = None,
         devices: Mapping[str, Any] | None = None,

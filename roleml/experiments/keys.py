@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.keys import ACTOR, ROLE
@@ -33,6 +33,20 @@ if TYPE_CHECKING:
 
 
 DEFAULT_CONDUCTOR = "roleml.library.conductor.base.Conductor"
+
+
+#: A key that the section `experiment` and the short form share.
+WorkersKey = Annotated[
+    int | Literal["auto"],
+    Option(
+        "the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a "
+        "round, the memory and the GPUs",
+        on_sites=False,
+        minimum=1,
+        changes_results=False,
+        for_statistics=True,
+    ),
+]
 
 
 @dataclass(frozen=True)
@@ -65,14 +79,7 @@ class ExperimentOptions:
             config_type=ListOf(Choice(TRACKERS), "trackers", or_single=True),
         ),
     ] = ()
-    workers: Annotated[
-        int,
-        Option(
-            "the number of processes that share the actors with equal roles, such as clients",
-            minimum=1,
-            changes_results=False,
-        ),
-    ] = 1
+    workers: WorkersKey = 1
     remote_workers: Annotated[
         int,
         Option(
@@ -256,6 +263,7 @@ def _check_clock(section: Mapping[str, Any], problems: Problems) -> None:
                 problems.add(("experiment", key), f"{key!r} needs the virtual clock; add 'clock: virtual'")
         return
     for key in ("workers", "remote_workers"):
-        if value_of(section, key) != SECTION.fields[key].default:
+        value = value_of(section, key)
+        if isinstance(value, int) and value != SECTION.fields[key].default:  # "auto" chooses one process
             text = f"the virtual clock works only within one process; remove {key!r}, or use the real clock"
             problems.add(("experiment", key), text)

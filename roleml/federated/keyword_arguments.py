@@ -91,8 +91,9 @@ class TrainKeywords(TypedDict, total=False):
     """stop after this many rounds without a better model."""
     device: str | None
     """the torch device, such as cuda or auto."""
-    workers: Integer | None
-    """the number of processes that share the clients (default: 1)."""
+    workers: Integer | Literal["auto"] | None
+    """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
+    round, the memory and the GPUs (default: 1)."""
     stack: Integer | None
     """the number of clients whose small torch models train as one computation; the result differs by
     rounding (default: 1)."""
@@ -233,8 +234,9 @@ class StatisticsKeywords(TypedDict, total=False):
     """show the minimum and maximum of each simulated client."""
     updates: Any
     """secure-sum, which hides each client's part of the sums."""
-    workers: Integer | None
-    """the number of processes that share the clients (default: 1)."""
+    workers: Integer | Literal["auto"] | None
+    """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
+    round, the memory and the GPUs (default: 1)."""
     seed: Integer | None
     """the seed of all random numbers of the run (default: 0)."""
     target: Any

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import os
 import shlex
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -53,6 +54,7 @@ from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, size
+from roleml.simulation.worker_processes.auto import useful_workers, would_workers_pay
 
 #: The summary suggests a faster way after a run of at least this time.
 SLOW_S = 5.0
@@ -90,6 +92,7 @@ class Overview:
         self.understood = as_table(self._lines)
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
+        self._processor_s_before = time.process_time()
         self.__per_class_by_folder: dict[Path, Any] = {}
 
     def told(self) -> AbstractContextManager[None]:
@@ -528,6 +531,10 @@ class Overview:
                     "faster",
                     f"{_command_with_options(command, {'stack': stack})}; the result differs by rounding",
                 )
+        if would_workers_pay(
+            self.experiment, outcome.seconds, time.process_time() - self._processor_s_before
+        ):
+            yield "faster", f"{_command_with_options(command, {'workers': 'auto'})}; most cores were idle"
         if Path(folder).parent == RUNS:
             others = str(RUNS)
         else:
@@ -549,7 +556,10 @@ class Overview:
         else:
             per_round = round(selected * self.plan.clients)
         with importing_from([self.plan.folder]):
-            return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients))
+            workers = experiment.workers
+            if experiment.has_auto_workers:
+                workers = useful_workers(experiment)
+            return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients) // workers)
 
     def _prediction_hint(self, folder: Path, shown_folder: str, in_python: bool) -> str | None:
         """Return the Python call or shell command that makes predictions with the model in a run folder.

@@ -28,6 +28,7 @@ from roleml.shared.output import fitted, showing_progress
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.virtual.caller import require_clock, suggestion
+from roleml.simulation.worker_processes.starting import starting_workers_early
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
@@ -207,6 +208,12 @@ def _run_experiment(
         quiet: print only warnings.
     """
     folder = None if output is None else Path(output)
+    with starting_workers_early(experiment):
+        return _validate_and_run(experiment, folder, quiet)
+
+
+def _validate_and_run(experiment: Experiment, folder: Path | None, quiet: bool) -> tuple[Overview, Outcome]:
+    """Read the data, simulate the experiment, and write its report: see `_run_experiment`."""
     with showing_progress(not quiet):
         validated = validate(experiment, folder)
     overview = overview_of(validated, folder)
@@ -228,7 +235,7 @@ def _run_experiment(
     display = _choose_display(quiet)
     record = begin_run(experiment, folder)
     if record.earlier is not None:
-        say(f"the earlier run in {output} has moved to {record.earlier}")
+        say(f"the earlier run in {folder} has moved to {record.earlier}")
     try:
         if display is not None:
             experiment = experiment.quieter()

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.shared.interruptions import Interruptions
+from roleml.shared.posix import require_posix
 from roleml.shared.system_errors import explain
 
 logger = logging.getLogger("roleml.processes")
@@ -147,6 +148,29 @@ class Children:
             }
             return self._add(Child(name, process.pid, lambda: process.exitcode, on_end, readers, control))
 
+    def add_forked(self, name: str, pid: int, pipes: Mapping[Connection, Output], on_end: OnEnd) -> Child:
+        """Supervise a process that the caller has forked. `pipes` has the callback for each output pipe."""
+        exit_codes: list[int] = []
+        reaping = threading.RLock()
+
+        def poll() -> int | None:
+            with reaping:
+                if not exit_codes:
+                    try:
+                        ended, status = os.waitpid(pid, os.WNOHANG)
+                    except ChildProcessError:  # the program ignores SIGCHLD, so the exit code is lost
+                        return 0
+                    if not ended:
+                        return None
+                    exit_codes.append(os.waitstatus_to_exitcode(status))
+                return exit_codes[0]
+
+        readers: dict[Connection, Callable[[], bool]] = {
+            pipe: partial(_read_output, pipe, on_output) for pipe, on_output in pipes.items()
+        }
+        with self._starting(name):
+            return self._add(Child(name, pid, poll, on_end, readers))
+
     def adopt(self, pid: int, word: str) -> Child:
         """Supervise a process of an earlier program: see `is_running`. Its exit code counts as 0."""
         with self._starting(word):
@@ -185,6 +209,7 @@ class Children:
     @contextlib.contextmanager
     def _starting(self, name: str) -> Iterator[tuple[contextlib.ExitStack, contextlib.ExitStack]]:
         """Guard a start. Yields a stack that is closed if it fails, and one that is always closed."""
+        require_posix(f"starting a process for {name}")
         with Interruptions() as interruptions, self._lock:
             interruptions.hold()
             try:

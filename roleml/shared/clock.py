@@ -40,11 +40,25 @@ class Clock:
                 self._condition.notify()
         return entry[2].clear
 
+    def end_idle_thread(self) -> None:
+        """End the timer's thread, unless a job is pending. The next job starts a new one."""
+        with self._condition:
+            thread = self._thread
+            if thread is None or any(jobs for _, _, jobs in self._entries):
+                return
+            self._entries.clear()
+            self._thread = None
+            self._condition.notify()
+        thread.join()
+
     def _tick(self) -> None:
+        thread = threading.current_thread()
         while True:
             with self._condition:
-                while (wait_s := self._next_wait_s()) != 0:
+                while self._thread is thread and (wait_s := self._next_wait_s()) != 0:
                     self._condition.wait(wait_s)
+                if self._thread is not thread:
+                    return
                 jobs = heapq.heappop(self._entries)[2]
             for job in tuple(jobs):
                 self._pool.submit(job)

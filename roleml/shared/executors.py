@@ -43,12 +43,12 @@ _AT_ONCE = -math.inf
 class _Worker:
     """One pooled thread, and the hand-over point for its next job."""
 
-    __slots__ = ("has_thread", "job", "pool", "processor_s", "wake", "when_waiting")
+    __slots__ = ("job", "pool", "processor_s", "thread", "wake", "when_waiting")
 
     def __init__(self, pool: ElasticPool) -> None:
         self.pool = pool
         self.job: Work | None = None
-        self.has_thread = False
+        self.thread: threading.Thread | None = None
         #: returns the processor time of its thread, once that runs
         self.processor_s: Callable[[], float] | None = None
         self.wake = threading.Lock()
@@ -124,6 +124,7 @@ class ElasticPool:
         self._begun = 0  # the number of jobs that were queued, and have begun
         self._computing: set[_Worker] = set()
         self._checked = False  # true while a thread runs `_grow_if_stalled`
+        self._checker: threading.Thread | None = None  # the last such thread
 
     @property
     def limit(self) -> int | None:
@@ -157,6 +158,19 @@ class ElasticPool:
         self._queued.append(job)
         self._begin_queued()
 
+    def end_idle_threads(self) -> None:
+        """End the threads that have no job, and wait for them. Later jobs get new threads."""
+        with self._lock:
+            idle = self._idle
+            self._idle = []
+            checker = None if self._queued else self._checker
+        for worker in idle:
+            worker.wake.release()  # without a job, its loop ends
+            assert worker.thread is not None
+            worker.thread.join()
+        if checker is not None:
+            checker.join(self._grow_after_s)  # it ends at its next look at the queue
+
     def pause(self, worker: _Worker) -> bool:
         """Do not count this worker while it waits. False if it is not counted anyway."""
         if worker not in self._computing:
@@ -185,9 +199,11 @@ class ElasticPool:
                 self._begun += 1
                 self._computing.add(worker)
             self._start(worker)
-        threading.Thread(
+        checker = threading.Thread(
             target=self._grow_if_stalled, args=(self._grow_after_s,), name=f"{self._name}-check", daemon=True
-        ).start()
+        )
+        checker.start()
+        self._checker = checker
 
     def _has_room(self, mine: int) -> bool:
         return self._limit is None or len(self._computing) - mine < self._limit
@@ -198,10 +214,10 @@ class ElasticPool:
         return worker
 
     def _start(self, worker: _Worker) -> None:
-        if not worker.has_thread:
-            worker.has_thread = True
+        if worker.thread is None:
             name = f"{self._name}-{next(self._count)}"
-            threading.Thread(target=self._work, args=(worker,), name=name, daemon=True).start()
+            worker.thread = threading.Thread(target=self._work, args=(worker,), name=name, daemon=True)
+            worker.thread.start()
         worker.wake.release()  # unlike the start of a thread, this lets the caller go on first
 
     def _work(self, worker: _Worker) -> None:

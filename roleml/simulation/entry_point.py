@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
+from typing import Literal
 
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import Experiment
@@ -15,8 +16,10 @@ from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.runs.run import Run
+from roleml.shared.posix import require_posix
 from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
+from roleml.simulation.worker_processes.auto import resolve_auto_workers
 
 __all__ = [
     "Outcome",
@@ -37,7 +40,7 @@ def run(
     broker: str | None = None,
     record: Path | Run | None = None,
     on_progress: OnProgress | None = None,
-    workers: int | None = None,
+    workers: int | Literal["auto"] | None = None,
     keep_metrics: bool = True,
     verbose: bool = False,
 ) -> Outcome:
@@ -51,8 +54,9 @@ def run(
     the outcome has no metrics, and they need no memory. ``on_progress`` is called with the `Progress`: see
     `Record`. A notebook shows the progress and the warnings, and the log only with ``verbose``.
 
-    With several ``workers``, actors with equal roles are distributed over this number of processes. The
-    default is that of the experiment. With `clock: virtual`, all actors run in one new process.
+    With several ``workers``, actors with equal roles are distributed over this number of processes.
+    "auto" chooses the number for this machine. The default is that of the experiment.
+    With `clock: virtual`, all actors run in one new process.
 
     Raises:
         ConfigError: there are errors in the configuration, or in a file or class that it names.
@@ -65,6 +69,8 @@ def run(
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
+    if experiment.workers > 1:
+        require_posix("the option 'workers'")
     require_clock(experiment, broker)
     carry_out = partial(
         _carry_out, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
@@ -88,4 +94,5 @@ def _carry_out(
     on_progress = on_progress or progress_in_notebook()
     if experiment.clock == "virtual":
         return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
+    experiment = resolve_auto_workers(experiment)
     return execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)

@@ -44,6 +44,11 @@ def available_bytes() -> float:
     return min([free, *(_room(folder, each) for each in _CONTROLLERS for folder in _groups(each))])
 
 
+def is_plenty_for(workers: int) -> bool:
+    """Return True if the available memory surely suffices for the imports of this number of workers."""
+    return available_bytes() >= workers * PLENTY_BYTES
+
+
 def _groups(controller: _Controller) -> set[Path]:
     """Return the folders of this process's group and of those around it. A container sees only the root."""
     root = _GROUP / controller.name
@@ -80,6 +85,9 @@ def _text(file: Path) -> str:
 
 def own_bytes() -> int:
     """Return the memory that this process does not share with other processes."""
+    totals = _table(Path("/proc/self/smaps_rollup"))
+    if "Private_Dirty" in totals:  # unlike `statm`, it leaves out what a forked process has inherited
+        return totals["Private_Dirty"] * 1024
     try:
         _, resident, shared = Path("/proc/self/statm").read_text().split()[:3]
     except OSError:

@@ -13,7 +13,8 @@ import pytest
 
 from roleml.messaging.lines import Line
 from roleml.simulation import Experiment, WorkerEndedError
-from roleml.simulation.worker_processes.handles import reason, some_of, spread
+from roleml.simulation.worker_processes.handles import reason, some_of
+from roleml.simulation.worker_processes.placement import divide_among_workers
 from roleml.simulation.worker_processes.remote import RemoteWorker
 from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup
 
@@ -84,7 +85,7 @@ def test_the_line_of_a_stopped_worker_is_closed(far: Far) -> None:
 )
 def test_only_actors_with_equal_roles_are_dealt_out_and_no_worker_is_empty(workers: int, shares: Any) -> None:
     configs = {name: {"roles": {"x": {}}} for name in ("conductor", *"abc")} | {"s": {"roles": {"y": {}}}}
-    assert spread(configs, workers) == shares
+    assert divide_among_workers(configs, workers) == shares
 
 
 def test_three_names_are_shown_and_the_others_counted() -> None:

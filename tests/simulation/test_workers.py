@@ -16,8 +16,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.simulation import Experiment, RunEndedError, WorkerEndedError, memory, run
 from roleml.simulation.groups.choice import choose_groups
-from roleml.simulation.main_process import all_hosts
-from roleml.simulation.worker_processes.handles import spread
+from roleml.simulation.worker_processes.placement import divide_among_workers
 from tests.actors import wait_until
 from tests.programs import Program
 
@@ -214,6 +213,7 @@ def test_a_dead_worker_ends_the_run(write: Write, number: int, complaint: str) -
 def test_a_worker_that_cannot_start_ends_the_run(
     write: Write, monkeypatch: pytest.MonkeyPatch, python: str, error: type[Exception], complaint: str
 ) -> None:
+    monkeypatch.setenv("ROLEML_FORK", "0")
     monkeypatch.setattr(sys, "executable", python)
     with pytest.raises(error, match=complaint):
         run(Experiment.load(write(CLIENTS)), workers=2)
@@ -246,7 +246,7 @@ def test_no_worker_outlives_the_program(write: Write, tmp_path: Path, end: Calla
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, the memory is not known")
 def test_more_workers_than_memory_allows_are_refused(write: Write, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(all_hosts, "available_bytes", lambda: 10e6)
+    monkeypatch.setenv("ROLEML_FORK", "0")
     monkeypatch.setattr(memory, "available_bytes", lambda: 10e6)
     with pytest.raises(
         ConfigError,
@@ -259,9 +259,9 @@ def test_actors_with_unique_roles_are_not_moved_to_workers(
     write: Write, caplog: pytest.LogCaptureFixture
 ) -> None:
     configs = Experiment.load(write(FEDERATED)).complete_configs()
-    assert spread(configs, 2) == [["client1", "client3", "client5"], ["client2", "client4"]]
-    assert spread(configs, 8) == [[f"client{number}"] for number in range(1, 6)]
-    assert spread({"a": {"name": "a", "roles": {"x": "m.X"}}}, 2) == []
+    assert divide_among_workers(configs, 2) == [["client1", "client3", "client5"], ["client2", "client4"]]
+    assert divide_among_workers(configs, 8) == [[f"client{number}"] for number in range(1, 6)]
+    assert divide_among_workers({"a": {"name": "a", "roles": {"x": "m.X"}}}, 2) == []
     assert "no actors have the same roles" in caplog.text
 
 
@@ -301,6 +301,6 @@ def test_a_role_that_a_worker_cannot_import_is_refused(role: Any, complaint: str
     configs = {name: {"name": name, "roles": {"x": role}} for name in "ab"}
     if complaint:
         with pytest.raises(ConfigError, match=complaint):
-            spread(configs, 2)
+            divide_among_workers(configs, 2)
     else:
-        assert spread(configs, 2) == [["a"], ["b"]]
+        assert divide_among_workers(configs, 2) == [["a"], ["b"]]

@@ -17,7 +17,7 @@ from roleml.core.builders.value_types import (
     without_empty,
 )
 from roleml.experiments.device_profiles import ClockKey, SeededNoiseKey
-from roleml.experiments.keys import SECTION
+from roleml.experiments.keys import SECTION, WorkersKey
 from roleml.experiments.short_form.devices import ClientDevices, devices_section
 from roleml.library.data.options import DataOptions
 from roleml.library.rounds.schedules import NumberOrSchedule
@@ -275,17 +275,7 @@ class Training(DataOptions):
             changes_results=False,
         ),
     ] = None
-    workers: Annotated[
-        int,
-        Option(
-            "the number of processes that share the clients",
-            group=HelpGroup.RUNNING,
-            on_sites=False,
-            minimum=1,
-            changes_results=False,
-            for_statistics=True,
-        ),
-    ] = 1
+    workers: WorkersKey = 1
     stack: Annotated[
         int,
         Option(

@@ -43,11 +43,11 @@ def check_stack(plan: Plan, model: Any, *, has_actors: bool) -> None:
 
 
 def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
-    """Return how many clients' models to train as one computation, with `per_round` clients in a round.
+    """Return how many clients' models to train as one computation, if a process has `per_round` of them.
 
     Return None if the user has set the option `stack`, or if it would not work or not save time.
     """
-    size = min(per_round // plan.options.workers, MOST_CLIENTS)
+    size = min(per_round, MOST_CLIENTS)
     if "stack" in plan.given or size < FEWEST_CLIENTS or not declared(model, "trains_in_stacks"):
         return None
     if plan.options.architecture not in ("server", "local"):  # others ask fewer clients at once

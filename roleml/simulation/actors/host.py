@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from itertools import repeat
 from typing import Any, NamedTuple, TypeVar
 
@@ -34,7 +34,7 @@ from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
 from roleml.simulation.actors.idle_models import IdleModels
 from roleml.simulation.actors.restartable import SimulatedProcess, use_one_thread_of_torch
-from roleml.simulation.actors.task_limit import TaskLimit, cores
+from roleml.simulation.actors.task_limit import TaskLimit, cores_for_worker
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS
 from roleml.simulation.memory import own_bytes
 from roleml.simulation.simulated_devices.availability import ALWAYS
@@ -68,7 +68,6 @@ class Host:
         self._experiment = experiment
         self._configs = configs
         self._broker = broker
-        self._timeline = Timeline()
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
         self._undo: Callable[[], object] = lambda: None
         self._collects = False
@@ -83,6 +82,11 @@ class Host:
         self._chosen: Mapping[str, str] = {}
         self._all_configs: Mapping[str, Mapping[str, Any]] = {}
         self._dormant = DormantActors({}, {}, self._make_late)
+
+    @cached_property
+    def _timeline(self) -> Timeline:
+        """The time of the simulated devices. It has a thread, so it is made after the workers were forked."""
+        return Timeline()
 
     def add_dormant(self, chosen: Mapping[str, str], configs: Mapping[str, Mapping[str, Any]]) -> None:
         """Also host the actors that `choose_dormant` has chosen. Call this first."""
@@ -105,11 +109,11 @@ class Host:
                 )
             self._feed.open(self.logged, names | {name: names[first] for name, first in self._chosen.items()})
 
-    def measure(self, config: Mapping[str, Any]) -> int:
-        """Import what an actor's configuration names, and return the memory that this process then needs."""
+    def measure(self, config: Mapping[str, Any] | None = None) -> int:
+        """Import the classes of an actor, by default the first, and return this process's memory in bytes."""
         builder = ActorBuilder()
         with contextlib.suppress(ConfigError):  # the deployment will report it
-            builder.load_config(_typical(config))
+            builder.load_config(_typical(config or self._configs[0]))
             builder.check()
         return own_bytes()
 
@@ -201,7 +205,7 @@ class Host:
         if self._experiment.clock == "virtual":  # one task runs at a time, and a resumed run keeps its time
             self._timeline.begin(0.0)
         else:
-            self._limit.begin(max(1, cores() // self._experiment.workers))
+            self._limit.begin(cores_for_worker(self._experiment.workers))
             self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()
@@ -230,7 +234,7 @@ class Host:
 
         first = next(iter(self._chosen.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
-            steps.callback(self._restore)
+            steps.callback(self._restore_process_settings)
             steps.callback(self._idle.close)
             steps.callback(self._timeline.stop)
             for name, process in self.processes.items():
@@ -245,7 +249,7 @@ class Host:
         """Return a sentence for each element that has a destination, and is not written to it yet."""
         return [text for process in self._made.values() for text in unwritten(process.actor)]
 
-    def _restore(self) -> None:
+    def _restore_process_settings(self) -> None:
         self._limit.end()
         gc.unfreeze()
         self._collect()

@@ -23,6 +23,15 @@ def cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
+def cores_for_worker(workers: int) -> int:
+    """Return the number of tasks that each of `workers` processes may compute at a time.
+
+    That is twice its share of the cores. A cohort is rarely divided evenly, and a worker with many of its
+    clients can then use the cores of the workers that have finished.
+    """
+    return max(1, min(cores(), 2 * cores() // workers))
+
+
 def are_short(ended: int, processor_s: float, interval_s: float) -> bool:
     """Tell whether the tasks of an interval were short, from their number and the time of the process."""
     return ended >= SEVERAL and BUSY * interval_s <= processor_s < ended * SHORT_S
@@ -43,6 +52,7 @@ class TaskLimit:
         self._ended = ended
         self._lock = threading.Lock()
         self._cores: int | None = None  # only between `begin` and `end`
+        self._cancel_timer: Callable[[], None] = lambda: None
 
     def begin(self, cores: int) -> None:
         """Limit the tasks of this process."""
@@ -54,13 +64,19 @@ class TaskLimit:
         """Remove the limit."""
         with self._lock:
             self._cores = shared_pool().limit = None
+            self._cancel_timer()
 
     def _choose(self, ended_before: int, used_before_s: float, before_s: float) -> None:
-        ended, used_s, now_s = self._ended(), time.process_time(), time.monotonic()
-        short, pool = are_short(ended - ended_before, used_s - used_before_s, now_s - before_s), shared_pool()
+        """Set the limit from the tasks and processor time since the last call, and schedule the next call."""
+        ended = self._ended()
+        used_s = time.process_time()
+        now_s = time.monotonic()
+        short = are_short(ended - ended_before, used_s - used_before_s, now_s - before_s)
+        pool = shared_pool()
         with self._lock:
             if self._cores is None or pool.limit is None or pool.limit > self._cores:
                 return
-            if pool.limit != (limit := 1 if short else self._cores):
+            limit = 1 if short else self._cores
+            if pool.limit != limit:
                 pool.limit = limit
-        shared_clock().after(INTERVAL_S, lambda: self._choose(ended, used_s, now_s))
+            self._cancel_timer = shared_clock().after(INTERVAL_S, lambda: self._choose(ended, used_s, now_s))

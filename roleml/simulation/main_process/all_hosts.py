@@ -36,12 +36,14 @@ from roleml.simulation.actors.dormant import choose_dormant
 from roleml.simulation.actors.host import Host, Stopped
 from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.groups.trainer import ROLE
-from roleml.simulation.memory import PLENTY_BYTES, available_bytes, refuse_workers
+from roleml.simulation.memory import is_plenty_for, refuse_workers
 from roleml.simulation.simulated_devices.device import warn_of_unmatched, warn_of_unused
-from roleml.simulation.worker_processes.handles import Answer, BaseWorker, Worker, WorkerEndedError, spread
+from roleml.simulation.worker_processes.handles import Answer, BaseWorker, Worker, WorkerEndedError
+from roleml.simulation.worker_processes.placement import divide_among_workers
 from roleml.simulation.worker_processes.remote import RemoteWorker, joined_workers
 from roleml.simulation.worker_processes.rescue import Rescue
 from roleml.simulation.worker_processes.serving import Setup
+from roleml.simulation.worker_processes.starting import start_processes
 
 T = TypeVar("T")
 
@@ -87,6 +89,7 @@ class Hosts:
         self._experiment = experiment
         self._broker = broker
         self._workers: list[BaseWorker] = []
+        self._why_not_forked: str | None = None
         self._stack = ExitStack()
         #: actor, role and error of each `Runnable` role whose `run()` has ended
         self.returned: queue.SimpleQueue[tuple[str, str, BaseException | None]] = queue.SimpleQueue()
@@ -115,7 +118,7 @@ class Hosts:
         configs = self._configs = {
             each["name"]: _from_here(each) for each in grouping.actor_configs(every, dormant)
         }
-        shares = spread(configs, experiment.workers + experiment.remote_workers)
+        shares = divide_among_workers(configs, experiment.workers + experiment.remote_workers)
         self._remote = shares[: experiment.remote_workers]
         self._moved = shares[experiment.remote_workers :] if experiment.workers > 1 else []
         if self.bare:
@@ -139,12 +142,13 @@ class Hosts:
         try:
             if self._moved:
                 self._stack.enter_context(_shared_data())
-            for names in self._moved:
-                self._add_worker(names)
+                self._add_local_workers()
             if self._remote:
                 self._add_remote_workers()
             self._feed()
             self._everywhere("build")
+            if self._why_not_forked is not None:  # building has configured the log
+                logger.info("the workers are new interpreters, not forks, since %s", self._why_not_forked)
         except BaseException as error:
             self._stop(failed=True)
             if isinstance(error, Exception):
@@ -252,18 +256,25 @@ class Hosts:
             raise
         return result
 
-    def _add_worker(self, names: Sequence[str]) -> None:
-        number, count = len(self._workers) + 1, len(self._moved)
-        configs = [self._configs[name] for name in names]
-        setup = Setup(self._experiment.without_actors(), configs, self._broker)
-        worker = Worker(
-            number, count, self._experiment.sources, setup, self._returned, self._end, self._logged
-        )
-        self._workers.append(worker)
-        if self._grouping.members:
-            self._rescue.add(names[0], worker)
-        if number == 1 and available_bytes() < count * PLENTY_BYTES:
-            refuse_workers(count, worker.ask("measure", configs[0]).get())
+    def _add_local_workers(self) -> None:
+        """Start the workers on this machine. Raises ConfigError if they would not fit into the memory."""
+        setups = [self._setup_for(names) for names in self._moved]
+        count = len(setups)
+        is_memory_scarce = not is_plenty_for(count)
+        processes, self._why_not_forked = start_processes(setups, self._stack)
+        sources = self._experiment.sources
+        for number, setup in enumerate(setups, 1):
+            process = processes.get(number)
+            worker = Worker(number, count, sources, setup, self._returned, self._end, self._logged, process)
+            self._workers.append(worker)
+            if self._grouping.members:
+                self._rescue.add(setup.configs[0]["name"], worker)
+            if number == 1 and is_memory_scarce:
+                refuse_workers(count, worker.ask("measure").get())
+
+    def _setup_for(self, names: Sequence[str]) -> Setup:
+        """Return the settings and configurations that a worker needs to host these actors."""
+        return Setup(self._experiment.without_actors(), [self._configs[name] for name in names], self._broker)
 
     def _add_remote_workers(self) -> None:
         groups = self._grouping.members
@@ -273,9 +284,7 @@ class Hosts:
         queues = [({"name": name, "roles": [ROLE]}, self._broker) for name in groups]
         self._stack.enter_context(RunTasks(queues, logger.debug))
         for (title, line), names in zip(joined, self._remote, strict=True):
-            setup = Setup(
-                self._experiment.without_actors(), [self._configs[name] for name in names], self._broker
-            )
+            setup = self._setup_for(names)
             on_lost = partial(self._rescue.lose, names[0]) if groups else self._end
             worker = RemoteWorker(title, line, setup, self._returned, on_lost, self._logged_remotely)
             self._workers.append(worker)

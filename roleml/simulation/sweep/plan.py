@@ -87,8 +87,11 @@ class PlannedRun:
 
     @property
     def workers(self) -> int:
-        """The number of processes that the run needs."""
-        return (self.config.get("experiment") or {}).get("workers") or 1
+        """The number of cores that the run needs. With `workers: auto`, it adapts to its share."""
+        workers = (self.config.get("experiment") or {}).get("workers")
+        if isinstance(workers, int):
+            return workers
+        return 1
 
     @property
     def is_virtual(self) -> bool:

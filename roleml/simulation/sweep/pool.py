@@ -16,6 +16,7 @@ from roleml.shared.launchers import descendants, end_processes
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd
+from roleml.simulation.worker_processes.auto import RUNS_AT_ONCE_VARIABLE
 
 __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 
@@ -67,7 +68,7 @@ def carried_out(
                     yield run, 0
                 else:
                     with signals.postponed():
-                        running[_start(children, run, launcher)] = run
+                        running[_start(children, run, launcher, jobs)] = run
                 continue
             children.wait_for(lambda: any(each.exit_code is not None for each in running), JUDGE_S)
             for child, run in list(running.items()):
@@ -130,13 +131,19 @@ def _wait_for_result(run: PlannedRun) -> bool:
     return True
 
 
-def _start(children: Children, run: PlannedRun, launcher: Sequence[str]) -> Child:
+def _start(children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int) -> Child:
+    """Create the folder of a run, and start `roleml simulate` for it, as one of `jobs` runs at a time."""
     run.prepare()
-    folder = run.folder.absolute() if launcher else run.folder  # a job may start in another folder
+    folder = run.folder
+    # as in any simulation; and otherwise, the runs would slow each other down
+    environment = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", **os.environ}
+    if launcher:
+        folder = folder.absolute()  # a job may start in another folder
+    else:
+        environment[RUNS_AT_ONCE_VARIABLE] = str(jobs)
     return children.run(
         run.folder.name,
         [*launcher, sys.executable, "-m", "roleml", "simulate", str(folder / CONFIG), "-o", str(folder)],
         output=run.folder / LOG,
-        # as in any simulation; and otherwise, the runs would slow each other down
-        environment={"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", **os.environ},
+        environment=environment,
     )

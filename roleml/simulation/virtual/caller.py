@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import importlib.util
 import logging
 import os
@@ -29,14 +28,15 @@ from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
-from roleml.shared.children import Children
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
+from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
+from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
 from roleml.simulation.virtual.messages import News, Setup
-from roleml.simulation.worker_processes.handles import EXIT_S, LAST_S, WorkerEndedError, ending
+from roleml.simulation.worker_processes.handles import WorkerEndedError
 
 if TYPE_CHECKING:
     from roleml.simulation.virtual.copies import Copies
@@ -56,7 +56,9 @@ def require_clock(experiment: Experiment, broker: str | None = None) -> None:
     """Raise CommandError if an experiment has the virtual clock, and cannot run with it here."""
     if experiment.clock != "virtual":
         return
-    if obstacle := _obstacle(experiment, broker):
+    require_posix("the virtual clock")
+    obstacle = _obstacle(experiment, broker)
+    if obstacle:
         raise CommandError(f"{obstacle} real time, and the run has the virtual clock; remove one of the two")
     if not all(map(importlib.util.find_spec, ("gevent", "cloudpickle"))):
         raise CommandError("the virtual clock needs an extra: pip install 'roleml[virtual]'")
@@ -97,28 +99,21 @@ def run_virtually(
         setup = Setup(
             _portable(experiment), record, bool(on_progress), keep_metrics, resumes, told_warnings()
         )
-        pickled, children = _pickled(setup, copies), Children()
-        here, there = socket.socketpair()
-        control = ObjectSocket(stack.enter_context(here))
-        stack.callback(children.stop, LAST_S)
+        pickled = _pickled(setup, copies)
+        process = PythonChild("the run")
+        stack.callback(process.stop, STOP_AFTER_FAILURE_S)
+        process.spawn(_COMMAND, _environment())
+        (connection,) = process.sockets
+        control = ObjectSocket(connection)
         stack.callback(control.close)  # first, so that the process does not wait to send its news
         stack.callback(interruptions.hold)
-        with there:
-            process = children.run(
-                "the run",
-                [sys.executable, *_COMMAND, str(there.fileno())],
-                output=(_Output("stdout"), _Output("stderr")),
-                environment=_environment(),
-                pass_fds=[there.fileno()],
-            )
         try:
             control.send((experiment.sources, pickled))
-            news, value = _follow(control, here, _Display(on_progress))
+            news, value = _follow(control, connection, _Display(on_progress))
         except (EOFError, ConnectionError):
-            children.wait_for(lambda: not children.running, EXIT_S)
-            text = f"the process with the virtual clock {ending(process.exit_code or 0)}"
+            text = f"the process with the virtual clock {describe_exit(process.wait() or 0)}"
             raise WorkerEndedError(f"{text}; its last output may tell why") from None
-        children.wait_for(lambda: not children.running, EXIT_S)
+        process.wait()
         result = copies.unpack_answer(value)
     if news is News.ERROR:
         raise result from RemoteTraceback(vars(result).get("remote_traceback", ""))
@@ -176,21 +171,8 @@ def _environment() -> dict[str, str]:
     return {
         "HF_HUB_OFFLINE": "1",  # the checks have downloaded the model
         **os.environ,
-        "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
         "PYTHONHASHSEED": "0",  # for the order of sets
-        "PYTHONIOENCODING": "utf-8:replace",
     }
-
-
-class _Output:
-    """A copier of the process's output to a stream of this one, which may be replaced meanwhile."""
-
-    def __init__(self, stream: str) -> None:
-        self._stream = stream
-        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-
-    def __call__(self, data: bytes) -> None:
-        print(self._decoder.decode(data), end="", file=getattr(sys, self._stream), flush=True)
 
 
 class _Display:

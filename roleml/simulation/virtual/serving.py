@@ -23,10 +23,10 @@ from roleml.messaging.link import ObjectSocket
 from roleml.shared.importing import importing_from
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.main_process.execution import execute
+from roleml.simulation.python_child import exit_at_once, picklable_error
 from roleml.simulation.virtual.copies import Copies
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.virtual.supervisor import Halt, Supervisor
-from roleml.simulation.worker_processes.serving import leave, portable_error
 from roleml.virtual.outside import refuse_outside
 from roleml.virtual.world import World
 
@@ -48,11 +48,11 @@ def serve(world: World, descriptor: str) -> None:
             except Halt as halt:
                 news = News.ERROR, pickle.dumps(halt.error)
             except BaseException as error:  # noqa: BLE001  # it is raised in the caller's process
-                news = News.ERROR, pickle.dumps(portable_error(error))
+                news = News.ERROR, pickle.dumps(picklable_error(error))
             supervisor.end()
             sys.stdout.flush()
             control.send(news)
-    leave()
+    exit_at_once()
 
 
 def _run(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:

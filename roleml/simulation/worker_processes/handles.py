@@ -1,4 +1,4 @@
-"""Worker processes, which share the work of a simulation.
+"""The handles through which the main process calls its workers.
 
 ::
 
@@ -6,8 +6,7 @@
     Worker   ==== calls of the methods of Host ===>  serve
     Gateway  <=== messages of the clients =========  Link
 
-A worker is a new Python process, not a copy of this one, because a copy of a process with threads may
-deadlock. It gets the configuration, and creates the roles, their models and their data.
+A worker gets the configuration of its actors, and creates their roles and models.
 """
 
 from __future__ import annotations
@@ -16,106 +15,32 @@ import contextlib
 import itertools
 import logging
 import os
-import pickle
 import queue
 import signal
-import socket
-import sys
 import threading
 from abc import ABC, abstractmethod
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 
-from roleml.core.builders.errors import Problems
 from roleml.core.role.exceptions import RemoteTraceback
-from roleml.experiments.experiment import CONDUCTOR
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Gateway, ObjectSocket
-from roleml.shared.children import Children, signal_name
 from roleml.shared.errors import RoleMLError
 from roleml.shared.units import some_of
 from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Returned, Stopped
-from roleml.simulation.groups.trainer import CLIENTS
+from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
 from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup, hosted_names
-
-if TYPE_CHECKING:
-    from roleml.shared.yaml_files import KeyPath
-
-__all__ = ["Answer", "BaseWorker", "Worker", "WorkerEndedError", "ending", "reason", "some_of", "spread"]
+from roleml.simulation.worker_processes.starting import spawn_worker
 
 logger = logging.getLogger("roleml.simulation")
-
-#: The time for the actors of a worker to stop after the experiment has failed or was interrupted.
-LAST_S = 30.0
-#: The time for a worker's process to end after its actors have stopped.
-EXIT_S = 5.0
-
-_COMMAND = "from roleml.simulation.worker_processes.serving import serve; serve({}, {})"
 
 
 class WorkerEndedError(RoleMLError, RuntimeError):
     """A worker process ended during the simulation, so the simulation cannot continue."""
 
     code = "RML-D005"
-
-
-def spread(configs: Mapping[str, Mapping[str, Any]], workers: int) -> list[list[str]]:
-    """Return the names of the actors for each worker. The others stay in the main process.
-
-    `configs` are the actors' configurations by name.
-
-    Actors with the same roles, such as clients, are distributed over the workers. The Conductor and actors
-    with unique roles, such as a server, stay in the main process. With group trainers, each worker gets one.
-
-    Raises:
-        ConfigError: a role cannot be created in another process.
-    """
-    if workers < 2:
-        return []
-    groups = [name for name, config in configs.items() if CLIENTS in config]
-    kinds = {name: frozenset(config.get("roles") or ()) for name, config in configs.items()}
-    alike = Counter(kinds.values())
-    moving = groups or [name for name, kind in kinds.items() if alike[kind] > 1 and name != CONDUCTOR]
-    if not moving:
-        logger.warning("one process does all work: no actors have the same roles, so none can share it")
-    problems = Problems()
-    hosted = (configs[name].get(CLIENTS) or {name: configs[name]} for name in moving)
-    for name, config in itertools.chain.from_iterable(each.items() for each in hosted):
-        for path, reason in _immovable(config.get("roles"), ("roles",)):
-            problems.add((name, *path), f"{reason}. Or use one worker")
-        problems.raise_if_any()  # the next one is probably the same
-    return [moving[number::workers] for number in range(min(workers, len(moving)))]
-
-
-def _immovable(value: Any, path: KeyPath) -> Iterator[tuple[KeyPath, str]]:
-    """Yield the parts of a configuration that another process cannot read, each with the reason."""
-    if isinstance(value, Mapping | list | tuple):
-        for key, item in value.items() if isinstance(value, Mapping) else enumerate(value):
-            yield from _immovable(item, (*path, key))
-        return
-    name = value if isinstance(value, str) else f"{getattr(value, '__module__', '')}.{_name(value)}"
-    if name.startswith("__main__."):
-        text = (
-            f"a worker cannot import {name.removeprefix('__main__.')} from this notebook or script. "
-            "Move it to a module, such as my_roles.py, and import it from there"
-        )
-        yield path, text
-    elif not isinstance(value, str | int | float | None):
-        try:
-            pickle.dumps(value)
-        except Exception as error:  # noqa: BLE001  # any class may raise anything
-            text = (
-                f"a worker cannot get this {type(value).__qualname__}: {error}. "
-                "Name a class or function that creates it there"
-            )
-            yield path, text
-
-
-def _name(value: object) -> str:
-    return getattr(value, "__qualname__", type(value).__qualname__)
 
 
 class Answer:
@@ -216,6 +141,9 @@ class BaseWorker(ABC):
 class Worker(BaseWorker):
     """A worker on this machine. Its end is reported before others learn that its actors are gone.
 
+    It is worker `number` of `count`. Without a running `process`, it starts a new interpreter, which imports
+    the user's code from the folders `sources`.
+
     Raises:
         OSError: the process cannot be created.
     """
@@ -229,62 +157,37 @@ class Worker(BaseWorker):
         returned: Returned,
         on_lost: Callable[[WorkerEndedError], object],
         logged: Logged = lambda item: None,
+        process: PythonChild | None = None,
     ) -> None:
         super().__init__(f"worker {number} of {count}", setup, returned, on_lost, logged)
-        self._children = Children()
-        self._output = _Lines("stdout"), _Lines("stderr")
-        with contextlib.ExitStack() as stack:
-            with contextlib.ExitStack() as theirs:
-                self._sockets, ends = list[socket.socket](), list[int]()
-                for _ in ("control", "link"):
-                    here, there = socket.socketpair()
-                    self._sockets.append(stack.enter_context(here))
-                    ends.append(theirs.enter_context(there).fileno())
-                stack.callback(self._children.stop)
-                self._process = self._children.run(
-                    self._title,
-                    [sys.executable, "-c", _COMMAND.format(*ends)],
-                    output=self._output,
-                    environment={
-                        **os.environ,
-                        "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
-                        "ROLEML_WORKER": str(number - 1),  # `choose_device` reads it
-                    },
-                    pass_fds=ends,
-                    on_end=self._ended,
-                )
-            control, link = self._sockets
+        with contextlib.ExitStack() as on_error:
+            self._process = process or spawn_worker(number, count, on_error)
+            control, link = self._process.sockets
             self._gateway = Gateway(setup.broker, link, self._lost)
-            self._connect(ObjectSocket(control), sources, setup)
-            stack.pop_all()
+            if self._process.is_forked:
+                self._connect(ObjectSocket(control))
+            else:
+                self._connect(ObjectSocket(control), (sources, dict(os.environ)), setup)
+            on_error.pop_all()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
         value: Stopped | None = None
         try:
-            value = stopped.get(LAST_S if failed else None)
-            self._children.wait_for(lambda: not self._children.running, EXIT_S)
+            value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
+            self._process.wait()
         except queue.Empty:
             logger.warning("%s is killed: it does not stop", self._title)
         except WorkerEndedError:
             pass
         finally:
-            self._children.stop()
+            self._process.stop()
             self._listener.join()
             self._control.close()
             self._gateway.close()
         return value
 
-    def _ended(self, _: int) -> None:
-        """End the connections to the process. Its own children may hold the other ends."""
-        for each in self._sockets:
-            with contextlib.suppress(OSError):  # it is closed already
-                each.shutdown(socket.SHUT_RDWR)
-        for lines in self._output:
-            lines.end()
-
     def _reason(self) -> str:
-        self._children.wait_for(lambda: not self._children.running)
-        return reason(self._title, self.names, self._process.exit_code or 0)
+        return reason(self._title, self.names, self._process.wait() or 0)
 
 
 def reason(title: str, names: Sequence[str], code: int) -> str:
@@ -297,28 +200,4 @@ def reason(title: str, names: Sequence[str], code: int) -> str:
             if -code == signal.SIGKILL
             else "a library has crashed: run with one worker to find out where"
         )
-    return f"{title} with {some_of(names)} {ending(code)}; {remedy}"
-
-
-def ending(code: int) -> str:
-    """Say how a process with this exit code has ended, without a subject."""
-    return f"has ended with exit code {code}" if code >= 0 else f"was ended by signal {signal_name(code)}"
-
-
-class _Lines:
-    """A copier of a worker's complete lines to a stream of this process, which may be replaced meanwhile."""
-
-    def __init__(self, stream: str) -> None:
-        self._stream = stream
-        self._begun = b""
-
-    def __call__(self, data: bytes) -> None:
-        lines, newline, self._begun = (self._begun + data).rpartition(b"\n")
-        self._write(lines + newline)
-
-    def end(self) -> None:
-        self._write(self._begun)
-
-    def _write(self, data: bytes) -> None:
-        if data:
-            print(data.decode(errors="replace"), end="", file=getattr(sys, self._stream), flush=True)
+    return f"{title} with {some_of(names)} {describe_exit(code)}; {remedy}"

@@ -36,7 +36,8 @@ from roleml.simulation.actors.host import Host, Returned, Stopped
 from roleml.simulation.groups.roster import Configs
 from roleml.simulation.groups.states import StateExporter, checkpoint_of
 from roleml.simulation.groups.trainer import CLIENTS
-from roleml.simulation.worker_processes.handles import LAST_S, Answer, BaseWorker, WorkerEndedError
+from roleml.simulation.python_child import STOP_AFTER_FAILURE_S
+from roleml.simulation.worker_processes.handles import Answer, BaseWorker, WorkerEndedError
 from roleml.simulation.worker_processes.serving import Setup, carry_out_calls, hosted_names
 
 #: The name of a simulation at its broker.
@@ -107,7 +108,7 @@ class RemoteWorker(BaseWorker):
         value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
-                value = stopped.get(LAST_S if failed else None)
+                value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
         finally:
             self._control.close()
             self._listener.join()
@@ -143,7 +144,7 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
                 _serve(_RemoteHost(experiment, here, broker, Path(checkpoints)), line)
         except (EOFError, BrokenPipeError) as error:
             raise MsgConnectionError("the simulation has left the broker before its end") from error
-        line.close(LAST_S)
+        line.close(STOP_AFTER_FAILURE_S)
     say("the simulation has ended")
 
 

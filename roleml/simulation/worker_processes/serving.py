@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-import pickle
 import shutil
 import socket
 import sys
-import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -21,9 +19,13 @@ from roleml.messaging.transport import SCHEMES
 from roleml.shared.importing import importing_from
 from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.trainer import CLIENTS
+from roleml.simulation.python_child import exit_at_once, picklable_error
 
 #: The numbers of a worker's messages that do not answer a call.
-RETURNED, LOGGED = 0, -1
+RETURNED = 0
+LOGGED = -1
+#: The environment variable with the number of a worker, from 0. `choose_device` picks a GPU by it.
+WORKER_VARIABLE = "ROLEML_WORKER"
 
 
 class Setup(NamedTuple):
@@ -41,16 +43,43 @@ def hosted_names(configs: Sequence[Mapping[str, Any]]) -> list[str]:
 
 
 def serve(control_fd: int, link_fd: int) -> None:
-    """Host some actors. Carry out the calls that arrive on one socket; the other connects the actors."""
+    """Run a worker in a new interpreter, and end the process.
+
+    Args:
+        control_fd: the socket for the `Setup`, and then for the calls of the main process.
+        link_fd: the socket that connects the actors to the embedded broker.
+    """
+    control = _connect_to_main_process(control_fd, link_fd)
+    sources, environment = control.receive()
+    environment.pop(WORKER_VARIABLE, None)
+    os.environ.update(environment)  # it may have changed since an early start
+    with importing_from(sources):
+        carry_out_calls(_WorkerHost(*control.receive()), control)
+    exit_at_once()
+
+
+def serve_forked(number: int, setup: Setup, control_fd: int, link_fd: int) -> None:
+    """Run worker `number` in a forked process, which has inherited its setup. See `serve`."""
+    os.environ[WORKER_VARIABLE] = str(number - 1)
+    control = _connect_to_main_process(control_fd, link_fd)
+    carry_out_calls(_WorkerHost(*setup), control)
+
+
+def _connect_to_main_process(control_fd: int, link_fd: int) -> ObjectSocket:
+    """Route the `embedded://` URLs of this process to the main one. Return the connection for its calls."""
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True, errors="replace")  # type: ignore[union-attr]  # a pipe
     sys.breakpointhook = _refuse_breakpoint
-    control = ObjectSocket(socket.socket(fileno=control_fd))
-    LinkedTransport.link = Link(socket.socket(fileno=link_fd), on_lost=_lost)
+    LinkedTransport.link = Link(socket.socket(fileno=link_fd), on_lost=_exit_as_orphan)
     SCHEMES["embedded"] = f"{LinkedTransport.__module__}:{LinkedTransport.__name__}"
-    with importing_from(control.receive()):
-        carry_out_calls(Host(*control.receive()), control)
-    leave()
+    return ObjectSocket(socket.socket(fileno=control_fd))
+
+
+class _WorkerHost(Host):
+    """A host whose process ends with it."""
+
+    def _restore_process_settings(self) -> None:
+        """Do nothing. In particular, the objects that a forked worker has inherited stay uncollected."""
 
 
 def carry_out_calls(host: Host, control: ObjectSocket | Line) -> None:
@@ -77,30 +106,13 @@ def _refuse_breakpoint(*_: object, **__: object) -> None:
     raise RuntimeError("breakpoint() needs the terminal, which a worker does not have: run with --workers 1")
 
 
-def _lost() -> None:
-    """End the process after the end of the main one, and remove its temporary files."""
-    shutil.rmtree(os.environ[SHARED_DATA], ignore_errors=True)
-    leave()
-
-
-def leave() -> None:
-    """End the process without the cleanup, which takes long with torch, and aborts if threads still run."""
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(0)
+def _exit_as_orphan() -> None:
+    """Remove the temporary files of the main process, which has died, and end this worker."""
+    if SHARED_DATA in os.environ:
+        shutil.rmtree(os.environ[SHARED_DATA], ignore_errors=True)
+    exit_at_once()
 
 
 def _portable(values: Sequence[Any]) -> list[Any]:
     """Return the values with errors that the main process can read."""
-    return [portable_error(each) if isinstance(each, BaseException) else each for each in values]
-
-
-def portable_error(error: BaseException) -> BaseException:
-    """Return an error that another process can read, with its traceback as `remote_traceback`."""
-    text = "".join(traceback.format_exception(error))  # a pickle has neither the traceback nor the cause
-    try:
-        pickle.loads(pickle.dumps(error))
-    except Exception:  # noqa: BLE001  # any class may raise anything
-        error = RuntimeError(f"{type(error).__name__}: {error}")
-    vars(error)["remote_traceback"] = text
-    return error
+    return [picklable_error(each) if isinstance(each, BaseException) else each for each in values]

@@ -66,6 +66,22 @@ def choose_device(device: str | None) -> torch.device:
     return chosen
 
 
+def count_accelerators(devices: str) -> int:
+    """Return how many of this machine's accelerators a value such as `auto` or `cuda:0,cuda:1` stands for."""
+    used: set[int] = set()
+    for name in devices.lower().split(","):
+        device_type, _, index = name.strip().partition(":")
+        if device_type == "auto":
+            device_type = _accelerator() or "cpu"
+        if device_type in ACCELERATORS and _is_available(device_type):
+            count = torch.accelerator.device_count()
+            if index.isdecimal():
+                used.add(int(index) % count)
+            else:
+                used.update(range(count))
+    return len(used)
+
+
 @cache
 def _log_auto_device(device_type: str) -> None:
     """Log once which type of device, such as `cuda`, the setting `auto` has chosen."""

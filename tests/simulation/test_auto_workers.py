@@ -1,0 +1,111 @@
+"""The choice for `workers: auto`, on imagined machines."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.shared.yaml_files import load_yaml
+from roleml.simulation import Experiment, memory
+from roleml.simulation.sweep.plan import PlannedRun
+from roleml.simulation.worker_processes import auto
+
+
+@pytest.fixture(autouse=True)
+def workstation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pretend to have 16 cores and 64 GB, of which this process uses one."""
+    monkeypatch.setattr(auto, "cores", lambda: 16)
+    monkeypatch.setattr(memory, "available_bytes", lambda: 64e9)
+    monkeypatch.setattr(memory, "own_bytes", lambda: 10**9)
+    monkeypatch.chdir(tmp_path)
+    Path("table.csv").write_text("x,y\n" + "".join(f"{i * 37 % 101},{i % 2}\n" for i in range(400)))
+
+
+def experiment_with(**options: Any) -> Experiment:
+    usual = {"model": "mlp", "data": "table.csv", "target": "y", "clients": 20, "workers": "auto"}
+    return Experiment(Path("config.yaml").absolute(), {"federated": usual | options})
+
+
+def chosen(**options: Any) -> int:
+    return auto.resolve_auto_workers(experiment_with(**options)).workers
+
+
+@pytest.mark.parametrize(
+    ("options", "workers"),
+    [
+        ({}, 16),
+        ({"clients": 3}, 3),
+        ({"per_round": 7}, 7),
+        ({"per_round": 0.25}, 5),
+        ({"clock": "virtual"}, 1),
+        ({"workers": 40}, 40),
+    ],
+)
+def test_each_worker_has_a_core_and_a_client(options: dict[str, Any], workers: int) -> None:
+    assert chosen(**options) == workers
+
+
+def test_the_runs_of_a_sweep_divide_cores_and_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert PlannedRun(Path(), experiment_with().config).workers == 1
+    monkeypatch.setenv(auto.RUNS_AT_ONCE_VARIABLE, "2")
+    assert chosen() == 8
+    monkeypatch.setattr(memory, "available_bytes", lambda: 7e9)
+    assert chosen() == 3
+
+
+@pytest.mark.parametrize(
+    ("device", "workers"), [("cuda", 4), ("cuda:1", 1), ("cuda:0,cuda:2", 2), ("cpu", 16)]
+)
+def test_each_worker_has_a_gpu(device: str, workers: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    experiment = experiment_with()
+    assert experiment.config
+    monkeypatch.setattr("torch.cuda.is_available", lambda: True)
+    monkeypatch.setattr("torch.accelerator.device_count", lambda: 4)
+    monkeypatch.setenv("ROLEML_DEVICE", device)
+    assert auto.useful_workers(experiment) == workers
+
+
+@pytest.mark.parametrize(("obstacle", "workers"), [(None, 2), ("a thread is running", 1)])
+def test_two_cores_only_pay_for_forks(obstacle: Any, workers: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(auto, "cores", lambda: 2)
+    monkeypatch.setattr(auto, "prepare_for_fork", lambda: obstacle)
+    assert chosen() == workers
+
+
+@pytest.mark.parametrize(("role", "workers"), [("my_roles.Peer", 3), ("__main__.Peer", 1)])
+def test_roles_of_a_notebook_stay_in_its_process(role: str, workers: int) -> None:
+    profiles = [{"name": name, "roles": {"peer": role}} for name in "abc"]
+    assert auto.useful_workers(Experiment(Path("a.yaml"), {"profiles": profiles})) == workers
+
+
+@pytest.mark.parametrize("value", [0, "all", 1.5, True])
+def test_other_values_are_refused(value: Any) -> None:
+    with pytest.raises(ConfigError, match=r"workers.*auto"):
+        experiment_with(workers=value)
+
+
+@pytest.mark.parametrize(
+    ("workers", "seconds", "processor_s", "pays"),
+    [(1, 60, 120, True), (1, 5, 10, False), (1, 60, 700, False), (1, 60, 6, False), ("auto", 60, 120, False)],
+)
+def test_workers_pay_for_long_runs_that_compute_on_few_cores(
+    workers: Any, seconds: float, processor_s: float, pays: bool
+) -> None:
+    assert auto.would_workers_pay(experiment_with(workers=workers), seconds, processor_s) == pays
+
+
+def test_the_summary_suggests_the_flag_and_a_run_resumes_with_it(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("roleml.federated.overview.would_workers_pay", lambda *_: True)
+    monkeypatch.setattr(auto, "cores", lambda: 1)
+    command = ["train", "table.csv", "--target=y", "--model=mlp", "--checkpoint=saved", "--output=run"]
+    assert main([*command, "--rounds=1"]) == 0
+    assert "--workers auto; most cores were idle" in " ".join(capsys.readouterr().out.split())
+    assert main([*command, "--rounds=2", "--resume", "--workers", "auto"]) == 0
+    assert load_yaml("run/config.yaml")["experiment"]["workers"] == "auto"
+    assert main(["simulate", "run/config.yaml", "--workers", "auto", "-q"]) == 0
