@@ -20,6 +20,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
 from roleml.messaging.rabbitmq.errors import name_refused, name_taken
 from roleml.shared.interruptions import StopSignals, leave_at_once
+from roleml.shared.posix import has_posix
 from roleml.shared.usage import CommandError
 
 ROLE = OBSERVER_ROLE
@@ -94,13 +95,13 @@ def stop_signals() -> StopSignals:
     respected.
     """
     numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+    if has_posix() and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
         numbers.append(signal.SIGHUP)
     return StopSignals(_again, numbers)
 
 
 def _again(number: int) -> None:
-    if number != signal.SIGHUP:  # the shell and the system may both send it
+    if number in (signal.SIGINT, signal.SIGTERM):  # the shell and the system may both send SIGHUP
         leave_at_once(number)
 
 

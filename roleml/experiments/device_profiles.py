@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Mapping, Sequence
@@ -82,6 +83,9 @@ class _DeviceEntry(Either):
         for keys in (ONLINE, RUNNING):
             _check_schedule(value, keys, path, problems)
         device = without_empty(value)
+        for key in (*ONLINE[1:], *RUNNING[1:], "trace_period_s"):
+            if device.get(key) == math.inf:
+                problems.add((*path, key), "expected a finite time in seconds, not inf", at_value=True)
         if "trace" in device and (others := [key for key in ONLINE if key in device]):
             problems.add((*path, "trace"), f"{others[0]!r} also says when the device is online; remove one")
         for key, needed in (("trace_period_s", "trace"), ("random_start", "mean_on_s")):
@@ -115,7 +119,8 @@ def _check_pattern(text: str) -> None:
 
 _PROFILE = Choice(tuple(PROFILES))
 _SECONDS = Number("a time in seconds", 0)
-_MEAN = Number("a time in seconds", 0, above=True)
+#: A simulation goes through each change of a device, so shorter cycles would exhaust its time and memory.
+_MEAN = Number("a time in seconds", 0.001)
 _RATE = NumberOrRange(Number("a rate in Mbit/s", 0, above=True))
 _MILLISECONDS = NumberOrRange(Number("a time in milliseconds", 0))
 

@@ -20,6 +20,8 @@ logger = logging.getLogger("roleml.simulation")
 
 #: a total with further words, as in `phone7 Total` or `Total (3 devices)`
 _TOTAL_OF = re.compile(r"(?i).+ totals?:?|totals?:? (\(|of |for |all ).*")
+#: A trace that begins later than this, after 30 years, has Unix timestamps.
+_LATEST_BEGIN_S = 30 * 365 * 86_400
 _COLUMNS = ("device", "begin", "end")
 _DELIMITERS = ",;\t|"
 _FORMAT_HINT = "a trace has the columns device, begin and end, as in 'phone7,0,3600'"
@@ -74,6 +76,15 @@ def _read_cached(path: str, *_version: int) -> Trace:
         raise ValueError(f"{path}, {error}") from error
     if not intervals:
         raise ValueError(f"{path} has no intervals; {_FORMAT_HINT}")
+    earliest_s = min(begin_s for of_device in intervals.values() for begin_s, _ in of_device)
+    if earliest_s > _LATEST_BEGIN_S:
+        remedy = f"subtract {math.floor(earliest_s)} from each time"
+        if earliest_s > 1000 * _LATEST_BEGIN_S:
+            remedy += ", and convert the times to seconds"
+        raise ValueError(
+            f"{path} seems to have Unix timestamps, so no device would be online for decades; a trace counts "
+            f"seconds from the start of the run, so {remedy}"
+        )
     latest_s = max(end_s for of_device in intervals.values() for _, end_s in of_device)
     return Trace(intervals, latest_s, tuple(lines_of_totals))
 

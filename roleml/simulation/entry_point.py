@@ -16,10 +16,10 @@ from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.runs.run import Run
-from roleml.shared.posix import require_posix
 from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 from roleml.simulation.worker_processes.auto import resolve_auto_workers
+from roleml.simulation.worker_processes.starting import require_process_support
 
 __all__ = [
     "Outcome",
@@ -69,8 +69,7 @@ def run(
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
-    if experiment.workers > 1:
-        require_posix("the option 'workers'")
+    require_process_support(experiment)
     require_clock(experiment, broker)
     carry_out = partial(
         _carry_out, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose

@@ -23,7 +23,7 @@ from roleml.core.role.types import ErrorHandlingStrategy
 from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.lifecycle import as_run
-from roleml.experiments.outcome import Outcome, total, total_in
+from roleml.experiments.outcome import Outcome, total
 from roleml.experiments.unfinished import RunEndedError
 from roleml.hosting.foreground import when_all_returned
 from roleml.hosting.session import running_apart
@@ -34,6 +34,7 @@ from roleml.messaging.observers import new_session
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
+from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import first_result
 
@@ -54,11 +55,12 @@ def run_apart(
         Exception: the errors of `roleml.simulation.entry_point.run`.
     """
     require_separable(experiment)
-    return as_run(experiment, record, partial(_execute, broker=broker, on_progress=on_progress))
+    return as_run(experiment, record, partial(execute_in_processes, broker=broker, on_progress=on_progress))
 
 
 def require_separable(experiment: Experiment) -> None:
     """Raise CommandError if the actors of an experiment cannot have their own processes."""
+    require_posix("--processes")
     if not experiment.conducted:
         raise CommandError(
             "--processes needs a run configuration, and this is a list of actors; run it with "
@@ -79,101 +81,102 @@ def require_separable(experiment: Experiment) -> None:
 
 
 @contextmanager
-def _one_thread() -> Iterator[None]:
+def _one_thread_in_children() -> Iterator[None]:
     """Let new processes compute in one thread, as other simulations do. The last bits depend on it."""
-    names = [] if "OMP_NUM_THREADS" in os.environ else ["OMP_NUM_THREADS"]
-    os.environ.update(dict.fromkeys(names, "1"))
+    if "OMP_NUM_THREADS" in os.environ:
+        yield
+        return
+    os.environ["OMP_NUM_THREADS"] = "1"
     try:
         yield
     finally:
-        for name in names:
-            del os.environ[name]
+        del os.environ["OMP_NUM_THREADS"]
 
 
-def _execute(
-    experiment: Experiment, record: Path | None, *, broker: str, on_progress: OnProgress | None
-) -> Outcome:
-    names = [*experiment.actor_names, CONDUCTOR]
-    configs = [cast(ActorBootstrapSpec, experiment.actor_config(name)) for name in names]
-
-    logged_warnings.clear()
-    warned: list[str] = []
-
-    def report(line: str) -> None:
-        sys.stderr.write(f"{line}\n")
-
-    session = running_apart(
-        configs, CONDUCTOR, broker, report, before_start=lambda actors: conductor_of(actors[CONDUCTOR])
-    )
-    with (
-        _one_thread(),
-        importing_from(experiment.sources),
-        # as a session of the Conductor, the recorder needs no broker user of its own
-        recorded(broker, record, on_progress, name=new_session(CONDUCTOR)) as recording,
-        session as actors,
-    ):
-        conductor = conductor_of(actors[CONDUCTOR])
-
-        def end() -> Sent:
-            recording.finish()
-            others = [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in experiment.actor_names]
-            theirs = conductor.call_group(others, "get-sent", on_error=ErrorHandlingStrategy.IGNORE)
-            told = conductor.call_group(others, "get-warnings", on_error=ErrorHandlingStrategy.IGNORE)
-            warned.extend(text for _, texts in told for text in texts)
-            return total([actors[CONDUCTOR].sent, *(each for _, each in theirs)])
-
-        outcome = conduct(
-            experiment,
-            conductor,
-            sent=end,
-            begin=lambda: recording.follow(names),
-            ask=actors[CONDUCTOR].reports_of,
-            actors=names,
-        )
-        return replace(outcome, warnings=list(dict.fromkeys(chain(logged_warnings.texts(), warned))))
-
-
-def execute_actor_list(
+def execute_in_processes(
     experiment: Experiment,
-    folder: Path,
+    record: Path | None,
+    *,
     broker: str,
     on_progress: OnProgress | None,
-    report: Callable[[str], object],
+    report: Callable[[str], object] = lambda line: sys.stderr.write(f"{line}\n"),
 ) -> Outcome:
-    """Run a list of actors in separate processes, until `run()` has returned in the actor `conductor`.
+    """Run each actor of a prepared experiment in its own process, and the actor `conductor` in this one.
 
-    That actor starts last, in this process. The run is recorded in `folder`. `report` gets a line for each
-    process that ends.
+    A run configuration ends with its last command. A list of actors ends when `run()` has returned in the
+    actor `conductor`, which starts last.
+
+    Args:
+        record: the folder in which the run is recorded, if any.
+        report: gets a line for each process that ends.
 
     Raises:
         EndedTooEarlyError: one of the actors could not start.
-        RunEndedError: `run()` has raised an error, which is the cause.
+        RunEndedError: `run()` of a role has raised an error, which is the cause.
     """
-    names = experiment.actor_names
-    configs = experiment.config["profiles"]
-    errors_by_role: Future[dict[str, BaseException]] = Future()
+    if experiment.conducted:
+        configs = [experiment.actor_config(name) for name in (*experiment.actor_names, CONDUCTOR)]
+    else:
+        configs = experiment.config["profiles"]
+    names = [config["name"] for config in configs]
     recording: Recording | Unrecorded = Unrecorded()
-    with _one_thread(), ExitStack() as stack:
+    errors_by_role: Future[dict[str, BaseException]] = Future()
+    actor_warnings: list[str] = []
+    logged_warnings.clear()
 
-        def before_start(actors: Mapping[str, Actor]) -> None:
-            # The actors of a process share connections, which the management pages show under the name of
-            # the first actor. So the recorder is built after the conductor.
-            nonlocal recording
-            recording = stack.enter_context(Recording(broker, folder, on_progress=on_progress))
+    def start_recording(actors: Mapping[str, Actor]) -> None:
+        """Add the recorder to this process, after the conductor was built and before it starts.
+
+        The broker's pages show the connections of a process under the name of its first actor.
+        """
+        nonlocal recording
+        # as a session of the conductor, the recorder needs no broker user of its own
+        recording = stack.enter_context(recorded(broker, record, on_progress, name=new_session(CONDUCTOR)))
+        if experiment.conducted:
+            conductor_of(actors[CONDUCTOR])  # so that it does not begin to read the standard input
+        else:
             recording.follow(names)
             when_all_returned(actors[CONDUCTOR], errors_by_role.set_result)
 
-        with running_apart(configs, CONDUCTOR, broker, report, before_start) as actors:
-            began_s = time.monotonic()
-            try:
-                errors = first_result(errors_by_role)
-            finally:
-                # this cancels its task, for whose clients a stopping server would otherwise wait
-                cast(Conductor, actors[CONDUCTOR].roles[CONDUCTOR]).stop()
-            for role, error in errors.items():
-                raise RunEndedError(f"run() of {CONDUCTOR}/{role} failed: {error}") from error
-            seconds = time.monotonic() - began_s
-            recording.finish()
-            sent = total_in(actors[CONDUCTOR].reports_of(names))
-    roles = sum(len(config["roles"]) for config in configs)
-    return Outcome(None, seconds, len(names), roles, sent.nbytes, sent.messages)
+    def finish_recording() -> Sent:
+        """Complete the record, collect the warnings of all actors, and return what they have sent."""
+        recording.finish()
+        others = [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in names if name != CONDUCTOR]
+        answers = conductor.call_group(others, "get-sent", on_error=ErrorHandlingStrategy.IGNORE)
+        for _, texts in conductor.call_group(others, "get-warnings", on_error=ErrorHandlingStrategy.IGNORE):
+            actor_warnings.extend(texts)
+        return total([actor.sent, *(sent for _, sent in answers)])
+
+    specs = cast(list[ActorBootstrapSpec], configs)
+    with (
+        _one_thread_in_children(),
+        importing_from(experiment.sources),
+        ExitStack() as stack,
+        running_apart(specs, CONDUCTOR, broker, report, start_recording) as actors,
+    ):
+        actor = actors[CONDUCTOR]
+        conductor = cast(Conductor, actor.roles[CONDUCTOR])
+        if experiment.conducted:
+            conductor = conductor_of(actor)
+            begin = partial(recording.follow, names)
+            outcome = conduct(
+                experiment, conductor, sent=finish_recording, begin=begin, ask=actor.reports_of, actors=names
+            )
+        else:
+            seconds = _wait_for_conductor(conductor, errors_by_role)
+            sent = finish_recording()
+            roles = sum(len(config["roles"]) for config in configs)
+            outcome = Outcome(None, seconds, len(names), roles, sent.nbytes, sent.messages)
+        return replace(outcome, warnings=list(dict.fromkeys(chain(logged_warnings.texts(), actor_warnings))))
+
+
+def _wait_for_conductor(conductor: Conductor, errors_by_role: Future[dict[str, BaseException]]) -> float:
+    """Wait for the end of the conductor's `run()`, and return the seconds. May raise RunEndedError."""
+    began_s = time.monotonic()
+    try:
+        errors = first_result(errors_by_role)
+    finally:
+        conductor.stop()  # this cancels its task, for whose clients a stopping server would otherwise wait
+    for role, error in errors.items():
+        raise RunEndedError(f"run() of {CONDUCTOR}/{role} failed: {error}") from error
+    return time.monotonic() - began_s

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from roleml.core.builders.errors import ConfigError
+from roleml.experiments.device_profiles import check_devices
 from roleml.experiments.keys import check_section
 from roleml.experiments.traces import read_trace
 from roleml.simulation.simulated_devices.device import device_of
@@ -119,3 +120,21 @@ def test_a_device_stays_offline_after_its_trace_unless_that_repeats(
 ) -> None:
     devices = {"a": {"trace": saved(tmp_path, "a,5,20"), "trace_period_s": period_s}}
     assert device_of("a", devices, 0).online.next_online(20) == expected_s
+
+
+@pytest.mark.parametrize(
+    ("begin", "ending"), [(1_700_000_000, "each time"), (1_700_000_000_000, "to seconds")]
+)
+def test_unix_timestamps_are_refused_with_the_remedy(tmp_path: Path, begin: int, ending: str) -> None:
+    with pytest.raises(ValueError, match=f"Unix timestamps.* subtract {begin} .*{ending}$"):
+        read_trace(saved(tmp_path, f"a,{begin + 9},{begin + 99}\nb,{begin},"))
+    assert read_trace(saved(tmp_path, f"a,0,9\nnever,{begin},")).intervals["never"] == [(begin, math.inf)]
+
+
+@pytest.mark.parametrize("seconds", [1e-9, math.inf, math.nan])
+@pytest.mark.parametrize(
+    "key", ["mean_on_s", "mean_off_s", "mean_running_s", "mean_crashed_s", "trace_period_s"]
+)
+def test_a_cycle_that_cannot_be_simulated_is_refused(key: str, seconds: float) -> None:
+    with pytest.raises(ConfigError, match=f"{key}: expected a (finite )?time in seconds"):
+        check_devices({"a": {key: seconds}})

@@ -57,6 +57,7 @@ def test_the_runs_of_a_sweep_divide_cores_and_memory(monkeypatch: pytest.MonkeyP
     assert chosen() == 3
 
 
+@pytest.mark.extra
 @pytest.mark.parametrize(
     ("device", "workers"), [("cuda", 4), ("cuda:1", 1), ("cuda:0,cuda:2", 2), ("cpu", 16)]
 )

@@ -118,9 +118,10 @@ def test_a_forked_child_shares_no_buffer_handler_offset_lock_or_random_number(tm
 
 
 TRAINING = """
-import hashlib, os, sys
-import torch
-from torch import nn
+import os
+for name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
+    os.environ.pop(name, None)
+import hashlib, torch, torch.nn as nn
 from roleml import federated
 from roleml.simulation.python_child import PythonChild
 
@@ -131,7 +132,6 @@ def announcing(method):
     return start
 
 PythonChild.fork, PythonChild.spawn = announcing(PythonChild.fork), announcing(PythonChild.spawn)
-torch.set_num_threads(2)
 torch.rand(1000, 1000).exp()  # OpenMP starts its threads
 data = [(torch.rand(12, 300), torch.arange(12) % 3) for _ in range(4)]
 model = nn.Sequential(nn.Linear(300, 200), nn.Dropout(), nn.Linear(200, 3))
@@ -143,6 +143,7 @@ for workers, may_fork in [(1, "1"), (2, "1"), (3, "1"), (2, "0")]:
 """
 
 
+@pytest.mark.extra
 def test_forks_after_earlier_runs_and_new_interpreters_give_the_same_weights(tmp_path: Path) -> None:
     digest, *others = output_of(TRAINING, tmp_path)
     assert others == [f"fork fork {digest}", f"fork fork fork {digest}", f"spawn spawn {digest}"]

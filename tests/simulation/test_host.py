@@ -86,11 +86,11 @@ def test_a_host_that_cannot_build_names_the_actor_and_leaves_nothing_behind() ->
     before = set(threading.enumerate())
     host = host_of({"name": "a", "roles": {"x": {"class": "roleml.essentials.Nothing"}}})
     try:
+        with pytest.raises(ConfigError, match=r"a\.roles\.x\.class"):
+            host.build()
         (timeline,) = (
             it for it in set(threading.enumerate()) - before if it.name == "roleml-simulated-links"
         )
-        with pytest.raises(ConfigError, match=r"a\.roles\.x\.class"):
-            host.build()
     finally:
         host.stop(30)
     assert (gc.isenabled(), timeline.is_alive()) == (True, False)

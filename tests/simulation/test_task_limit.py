@@ -30,7 +30,7 @@ def test_tasks_that_sleep_are_not_short() -> None:
 
 def test_a_limit_that_the_pool_has_raised_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     checks: list[Callable[[], None]] = []
-    clock = SimpleNamespace(after=lambda _, job: checks.append(job))
+    clock = SimpleNamespace(after=lambda _, job: checks.append(job) or checks.clear)
     monkeypatch.setattr(task_limit, "shared_clock", lambda: clock)
     monkeypatch.setattr(task_limit, "BUSY", 0)
     limit = TaskLimit(itertools.count(step=1000).__next__)

@@ -20,6 +20,7 @@ from roleml.messaging.rabbitmq.private.broker import (
 )
 from roleml.messaging.rabbitmq.private.container import IMAGE, ContainerBroker
 from roleml.messaging.rabbitmq.private.server import Server
+from roleml.shared.posix import require_posix
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
@@ -98,6 +99,7 @@ def folder_of(arguments: argparse.Namespace) -> Path:
 
 def up(arguments: argparse.Namespace) -> int:
     """Start the broker, unless it is running, and show its URL."""
+    require_posix("the private broker")
     broker = PrivateBroker(folder_of(arguments))
     running = broker.running() or ContainerBroker(broker).running()
     if silent := broker.silent_ports():

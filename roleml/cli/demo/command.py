@@ -99,11 +99,11 @@ def _simulate(
     from roleml.cli.demo.report import read_rounds
     from roleml.library.recorder.record import Record
     from roleml.simulation.main_process.execution import execute
-    from roleml.simulation.process_per_actor import execute_actor_list
+    from roleml.simulation.process_per_actor import execute_in_processes
 
     assert folder is not None
     if options.processes:
-        outcome = execute_actor_list(experiment, folder, broker, on_progress, say)
+        outcome = execute_in_processes(experiment, folder, broker=broker, on_progress=on_progress, report=say)
     else:
         run_record = Record(folder, on_progress=on_progress)
         outcome = execute(experiment, run_record, broker, keep_metrics=False, stop_gracefully=True)

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
 from roleml.hosting.launch import BROKER_VARIABLE
+from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 
 HUB = """\
@@ -68,6 +69,7 @@ def register(commands: Any) -> None:
 
 @telling("roleml hub")
 def run_hub(arguments: argparse.Namespace) -> int:
+    require_posix("a hub")
     from roleml.hub.at_hub import program
 
     if find_spec("numpy") is None:
@@ -80,6 +82,7 @@ def run_hub(arguments: argparse.Namespace) -> int:
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
+    require_posix("a site")
     from roleml.hub.at_site import program
 
     options = _program_arguments(arguments, "name", "labels", "script", "accept_keys")

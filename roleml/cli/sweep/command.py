@@ -18,6 +18,7 @@ from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.limits import LIMITS
+from roleml.shared.posix import require_posix
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -134,6 +135,7 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
+    require_posix("a sweep")
     from roleml.shared.launchers import launcher_command
     from roleml.simulation.sweep.options import find_config, read_sweep
     from roleml.simulation.sweep.plan import incomparable

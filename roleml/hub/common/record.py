@@ -7,7 +7,6 @@ lines are rewritten too.
 from __future__ import annotations
 
 import datetime
-import fcntl
 import hashlib
 import json
 import os
@@ -21,6 +20,7 @@ from typing import IO
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.site_use import Use
+from roleml.shared.posix import require_posix
 
 
 @dataclass(frozen=True)
@@ -77,6 +77,9 @@ class Record:
 
     def add(self, line: Line) -> None:
         """Append a line, and return when it is on the disk."""
+        require_posix("writing the record of a hub or site")
+        import fcntl  # a user on Windows imports this module too
+
         with self._lock, self.file.open("a+b") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             if self._read_new_lines(file):  # a crash or a full disk has cut off the last line

@@ -46,7 +46,7 @@ STOPPED = "stopped"
 #: The variable with the broker's URL, which may have a password.
 BROKER = "ROLEML_RUN_BROKER"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
-END = signal.SIGUSR1
+END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # a user on Windows imports this module too
 #: The time for a process to end before it is killed. A server saves its model first.
 STOP_S = 2.0
 SERVER_STOP_S = 20.0

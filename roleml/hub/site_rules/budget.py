@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import math
 import os
@@ -14,6 +13,7 @@ from typing import Any
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
+from roleml.shared.posix import require_posix
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -73,6 +73,9 @@ class Ledger:
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Keep other runs from changing the ledger within the context."""
+        require_posix("a site")
+        import fcntl  # a user on Windows imports this module too
+
         with self._file.with_suffix(".lock").open("ab") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield

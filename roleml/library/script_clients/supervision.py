@@ -24,6 +24,7 @@ from roleml.library.rounds.current_client import CLIENT, ROUND, SEED
 from roleml.library.script_clients.rendezvous import FOLDER, LAUNCHED, Rendezvous
 from roleml.shared.children import POLL_S, Children, signal_name
 from roleml.shared.launchers import descendants, end_processes
+from roleml.shared.posix import require_posix
 
 logger = logging.getLogger("roleml.scripts")
 
@@ -45,6 +46,7 @@ class RunningScript:
         self, command: Sequence[str], client: int, clients: int, seed: int, launcher: Sequence[str]
     ) -> None:
         """Start `command`, a file and its arguments, with the `launcher` or else with this Python."""
+        require_posix("a client that is a script")
         self._name = Path(command[0]).name + (f" (client{client + 1})" if clients > 1 else "")
         self._launcher = launcher
         self._errors: deque[bytes] = deque(maxlen=1000)

@@ -39,16 +39,23 @@ class StartedProcesses(NamedTuple):
 _started_early: ContextVar[StartedProcesses | None] = ContextVar("started_early", default=None)
 
 
+def require_process_support(experiment: Experiment) -> None:
+    """Raise CommandError on Windows if the clients of a simulation would run in child processes."""
+    if experiment.workers > 1:
+        require_posix("the option 'workers'")
+    if value_at(experiment.short, FEDERATED, "script"):
+        require_posix("the option 'script'")
+
+
 @contextmanager
 def starting_workers_early(experiment: Experiment) -> Iterator[None]:
     """Start new interpreters for the run within this block, if its workers cannot be forked.
 
     Enter the block before the data are read. Its end stops the processes that no run has used.
     """
+    require_process_support(experiment)
     with ExitStack() as cleanup:
         count = experiment.workers
-        if count > 1:
-            require_posix("the option 'workers'")
         # A larger number may be a mistake, which the number of clients will correct.
         if 1 < count <= cores() and not experiment.is_expanded and memory.is_plenty_for(count):
             obstacle = _expected_obstacle(experiment) or prepare_for_fork()

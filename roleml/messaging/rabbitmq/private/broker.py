@@ -17,6 +17,7 @@ from roleml.messaging.rabbitmq.private.node import HERE, NodeFiles, Ports, free_
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.children import Child, Children, is_running
 from roleml.shared.errors import RoleMLError
+from roleml.shared.posix import require_posix
 
 __all__ = [
     "ADMIN",
@@ -83,6 +84,7 @@ class PrivateBroker:
 
     def running(self) -> Running | None:
         """Return the broker if a node of it runs. Its port mapper outlives a crash, and does not count."""
+        require_posix("the private broker")
         running = Running.read(self.record)
         nodes = [] if running is None else list(running.processes.items())[:-1]
         return running if any(is_running(pid, word) for word, pid in nodes) else None
@@ -123,6 +125,7 @@ class PrivateBroker:
         Raises:
             BrokerNotUpError: a node ended, or took longer than two minutes. All nodes were stopped.
         """
+        require_posix("the private broker")
         if self.running() is None:
             self.stop()  # the port mapper of a broker that has crashed
         password = self.password()
@@ -153,6 +156,7 @@ class PrivateBroker:
 
     def stop(self) -> bool:
         """Stop the processes gracefully, and keep the data. Return whether a node was running."""
+        require_posix("the private broker")
         running, was_running = Running.read(self.record), self.running() is not None
         if running is None or not running.processes:
             return False
