@@ -58,7 +58,10 @@ def begin(
     say: Callable[[str], object],
     broker: str = "",
 ) -> Run | None:
-    """Check the choices, and call `begin_run`. There is no run if the default folder cannot be written."""
+    """Check the flags `--device`, `--processes` and `--broker`, and create the folder of the run.
+
+    Return the run. If the default folder cannot be written, tell that through `say`, and return None.
+    """
     if device is not None:
         choose_device(device)
     if processes:
@@ -83,14 +86,16 @@ def launch(
     on_progress: OnProgress | None,
     say: Callable[[str], object],
 ) -> Outcome:
-    """Run an experiment in this process, or each actor in its own. Raises the errors of `entry_point.run`.
+    """Simulate an experiment; with `processes`, each actor has its own. See `simulation.run` for errors.
 
     An empty `broker` is the embedded one. At others, the tasks of the run end with it: see `RunTasks`.
     """
     if experiment.conducted and experiment.commands is None:
         on_progress = None  # the user types commands
-    configs = experiment.complete_configs().values() if broker else ()
-    with RunTasks([(config, broker) for config in configs], say):
+    actors_at_broker = []
+    if broker:
+        actors_at_broker = [(config, broker) for config in experiment.complete_configs().values()]
+    with RunTasks(actors_at_broker, say):
         if processes:
             return run_apart(experiment, broker or "embedded://", run, on_progress)
         return entry_point.run(

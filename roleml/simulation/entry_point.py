@@ -1,4 +1,4 @@
-"""A run of an experiment, from this process or on a virtual clock."""
+"""The function `run`, with which every simulation begins."""
 
 from __future__ import annotations
 
@@ -71,13 +71,13 @@ def run(
         experiment = experiment.changed(workers=workers)
     require_process_support(experiment)
     require_clock(experiment, broker)
-    carry_out = partial(
-        _carry_out, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
+    simulate = partial(
+        _simulate, broker=broker, on_progress=on_progress, keep_metrics=keep_metrics, verbose=verbose
     )
-    return as_run(experiment, record, carry_out)
+    return as_run(experiment, record, simulate)
 
 
-def _carry_out(
+def _simulate(
     experiment: Experiment,
     record: Path | None,
     *,
@@ -86,6 +86,7 @@ def _carry_out(
     keep_metrics: bool,
     verbose: bool,
 ) -> Outcome:
+    """Choose logging, display and workers for a validated experiment, and run its actors on its clock."""
     if broker is None and record is None:
         experiment = experiment.with_defaults(log_remote=False)  # nobody can ask for the logs
     if in_notebook() and not verbose:  # the notebook's own display has the warnings

@@ -40,8 +40,17 @@ _CONTROLLERS = (
 
 def available_bytes() -> float:
     """Return the memory that this process can get, within the limits of its machine, container or job."""
-    free = _table(Path("/proc/meminfo")).get("MemAvailable", math.inf) * 1024
-    return min([free, *(_room(folder, each) for each in _CONTROLLERS for folder in _groups(each))])
+    free = _read_numbers(Path("/proc/meminfo")).get("MemAvailable", math.inf) * 1024
+    return min(
+        [
+            free,
+            *(
+                _bytes_left_in_cgroup(folder, each)
+                for each in _CONTROLLERS
+                for folder in _cgroup_folders(each)
+            ),
+        ]
+    )
 
 
 def is_plenty_for(workers: int) -> bool:
@@ -49,11 +58,11 @@ def is_plenty_for(workers: int) -> bool:
     return available_bytes() >= workers * PLENTY_BYTES
 
 
-def _groups(controller: _Controller) -> set[Path]:
-    """Return the folders of this process's group and of those around it. A container sees only the root."""
+def _cgroup_folders(controller: _Controller) -> set[Path]:
+    """Return the folders of this process's cgroup and of its ancestors. A container sees only the root."""
     root = _GROUP / controller.name
     folders = {root}
-    for line in _text(Path("/proc/self/cgroup")).splitlines():
+    for line in _read_kernel_file(Path("/proc/self/cgroup")).splitlines():
         _, names, path = line.split(":", 2)
         if controller.name in names.split(","):
             own = PurePosixPath(path.lstrip("/"))
@@ -61,21 +70,27 @@ def _groups(controller: _Controller) -> set[Path]:
     return folders
 
 
-def _room(folder: Path, controller: _Controller) -> float:
-    """Return the rest of a group's limit, or infinity if it has none."""
-    limit, usage = (_text(folder / name).strip() for name in (controller.limit_file, controller.usage_file))
+def _bytes_left_in_cgroup(folder: Path, controller: _Controller) -> float:
+    """Return the unused part of a cgroup's memory limit, or infinity if it has no limit."""
+    limit, usage = (
+        _read_kernel_file(folder / name).strip() for name in (controller.limit_file, controller.usage_file)
+    )
     if not (limit.isdecimal() and usage.isdecimal()):
         return math.inf
-    rows = _table(folder / "memory.stat")
+    rows = _read_numbers(folder / "memory.stat")
     used = int(usage) - sum(rows.get(name, 0) for name in controller.cache_rows)
     return max(0, int(limit) - max(0, used))
 
 
-def _table(file: Path) -> dict[str, int]:
-    return {name: int(value) for name, value in re.findall(r"^(\w+):? +(\d+)", _text(file), re.MULTILINE)}
+def _read_numbers(file: Path) -> dict[str, int]:
+    """Parse a kernel file with lines like "MemAvailable: 1024 kB" into numbers by their names."""
+    return {
+        name: int(value)
+        for name, value in re.findall(r"^(\w+):? +(\d+)", _read_kernel_file(file), re.MULTILINE)
+    }
 
 
-def _text(file: Path) -> str:
+def _read_kernel_file(file: Path) -> str:
     """Return the text of a file of the kernel, or '' if this system does not have it."""
     try:
         return file.read_text()
@@ -85,7 +100,7 @@ def _text(file: Path) -> str:
 
 def own_bytes() -> int:
     """Return the memory that this process does not share with other processes."""
-    totals = _table(Path("/proc/self/smaps_rollup"))
+    totals = _read_numbers(Path("/proc/self/smaps_rollup"))
     if "Private_Dirty" in totals:  # unlike `statm`, it leaves out what a forked process has inherited
         return totals["Private_Dirty"] * 1024
     try:
@@ -96,7 +111,7 @@ def own_bytes() -> int:
 
 
 def refuse_workers(workers: int, needed_bytes: int) -> None:
-    """Raise ConfigError if there is not enough memory for the other workers. The first one is running."""
+    """Raise ConfigError if `workers` processes of `needed_bytes` each do not fit. One runs already."""
     available = available_bytes()
     if (workers - 1) * needed_bytes <= available:
         return

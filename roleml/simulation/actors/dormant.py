@@ -29,16 +29,23 @@ FEW = 200
 
 
 def choose_dormant(experiment: Experiment, configs: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-    """Return the actors that can be dormant, each with the first actor of its kind, which is not."""
-    chosen: dict[str, str] = {}
-    devices, seed = experiment.devices, experiment.seed
+    """Choose the actors that need not be built before their first message.
 
-    def is_plain(name: str) -> bool:
-        device = device_of(name, devices, seed)
+    Return a mapping from the name of each to that of the first actor with the same roles, which is built at
+    once.
+    """
+    chosen: dict[str, str] = {}
+    if not isinstance(configs, DeployedConfigs):
+        return chosen
+
+    def is_always_reachable(name: str) -> bool:
+        """Return True if the actor's device neither delays messages nor crashes."""
+        device = device_of(name, experiment.devices, experiment.seed)
         return not (device.delays_messages or device.crashes)
 
-    for alike in configs.alike() if isinstance(configs, DeployedConfigs) else ():
-        names = list(filter(is_plain, alike)) if devices else alike
+    for names in configs.alike():
+        if experiment.devices:
+            names = list(filter(is_always_reachable, names))
         if len(names) > FEW and _is_passive(configs[names[0]]):
             chosen |= {check_name("actor", name): names[0] for name in names[1:]}
     return chosen
@@ -72,7 +79,8 @@ class DormantActors:
         first: Mapping[str, SimulatedProcess],
         make: Callable[[str, SimulatedProcess], SimulatedProcess],
     ) -> None:
-        self._first, self._make = first, make
+        self._first = first
+        self._make = make
         self._roles = {name: first[name].actor.roles.keys() for name in set(chosen.values())}
         self._lock = threading.RLock()
         #: the actors that are still dormant, each with the first one of its kind
@@ -80,15 +88,19 @@ class DormantActors:
         self.woken: dict[str, SimulatedProcess] = {}
 
     def roles_of(self, name: str) -> Collection[str]:
+        """Return the names of the roles that a dormant actor will have, or nothing for any other actor."""
         first = self.waiting.get(name)
-        return () if first is None else self._roles[first]
+        if first is None:
+            return ()
+        return self._roles[first]
 
     def wake(self, name: str) -> None:
+        """Build and start an actor if it is dormant. Return when it can receive messages."""
         if name not in self.waiting:
             return
         with self._lock:
             if name in self.waiting:
-                contextvars.Context().run(self._start, name)  # not as a part of the sender's task
+                contextvars.Context().run(self._build_and_start, name)  # not as a part of the sender's task
                 del self.waiting[name]  # only now: other senders wait until it is in service
 
     def close(self) -> None:
@@ -96,7 +108,8 @@ class DormantActors:
         with self._lock:
             self.waiting = {}
 
-    def _start(self, name: str) -> None:
+    def _build_and_start(self, name: str) -> None:
+        """Build and start a dormant actor. An error is logged, not raised."""
         starting.set(True)
         try:
             process = self.woken[name] = self._make(name, self._first[self.waiting[name]])

@@ -42,32 +42,39 @@ class Feed(Sink):
         self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
 
     def open(self, logged: Logged, actors: Mapping[str, bool]) -> None:
-        """Begin to pass on metrics and warnings. `actors` tells for each one whether its log is included."""
-        self._logged, self._actors = logged, actors
+        """Begin to give metrics and warnings to the callback `logged`.
+
+        `actors` maps the name of each actor to True if its log is included.
+        """
+        self._logged = logged
+        self._actors = actors
         logging.getLogger("roleml").addHandler(self)
 
     def add_like(self, actor: str, others: Iterable[str]) -> None:
-        """Treat the logs of further actors like that of a known one."""
+        """Include the logs of the actors `others` exactly if the log of `actor` is included."""
         if actor in self._actors:
             self._actors = {**self._actors, **dict.fromkeys(others, self._actors[actor])}
 
     def include_info(self) -> None:
-        """Pass on the logs from the level INFO."""
+        """Forward log records of the level INFO too, and not only warnings and errors."""
         self.setLevel(logging.INFO)
         let_pass()
 
     def end(self) -> None:
-        """Pass on nothing more."""
+        """Stop forwarding metrics and logs, and detach this handler from the logger."""
         self._logged = None
         logging.getLogger("roleml").removeHandler(self)
         let_pass()
 
     def add(self, item: Entry | LogLine) -> None:
+        """Forward an entry of metrics or a log line to the callback of :meth:`open`, if the feed is open."""
         self.work_done += isinstance(item, Entry)
-        if (logged := self._logged) is not None:
+        logged = self._logged
+        if logged is not None:
             logged(item)
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Forward a log record with the name of the actor that logged it, unless that log is excluded."""
         if starting.get() and record.levelno < logging.WARNING:
             return
         actor = active_actor()
@@ -80,7 +87,7 @@ class Feed(Sink):
                 self.handleError(record)
 
     def pace(self, pace: Pace, request: Request, work: Callable[[], Any]) -> Any:
-        """Run a handler, and count its actor as busy."""
+        """Run the handler `work` through the wrapper `pace`, and count its actor as busy meanwhile."""
         key = object()
         self._handling[key] = request.target[0]
         try:

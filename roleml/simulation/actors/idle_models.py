@@ -46,7 +46,9 @@ REPLACED = 1 / 16
 TRIM_BYTES = 32e6
 
 
-class _Idle(NamedTuple):
+class _IdleModel(NamedTuple):
+    """The owner and size of a model that no handler uses at the moment."""
+
     #: a role, or the training of a client in a group
     role: object
     nbytes: int
@@ -54,24 +56,26 @@ class _Idle(NamedTuple):
     replaced: bool
 
 
-class _Recent:
-    """Elements with models in memory, from the one that has been idle for longest."""
+class _ModelsInMemory:
+    """Elements whose idle models are in memory, oldest first, with a limit for their bytes."""
 
     def __init__(self, limit: float) -> None:
         self._limit = limit
         self._nbytes = 0
-        self._elements: OrderedDict[ElementInstance[Any], _Idle] = OrderedDict()
+        self._elements: OrderedDict[ElementInstance[Any], _IdleModel] = OrderedDict()
 
-    def add(self, element: ElementInstance[Any], idle: _Idle) -> None:
+    def add(self, element: ElementInstance[Any], idle: _IdleModel) -> None:
+        """Add an element as the most recently used one."""
         self._elements[element] = idle
         self._nbytes += idle.nbytes
 
     def remove(self, element: ElementInstance[Any]) -> None:
+        """Remove an element, if it is listed."""
         if element in self._elements:
             self._nbytes -= self._elements.pop(element).nbytes
 
-    def excess(self) -> tuple[ElementInstance[Any], _Idle] | None:
-        """Remove and return the first element if all together exceed the limit."""
+    def pop_oldest_over_limit(self) -> tuple[ElementInstance[Any], _IdleModel] | None:
+        """Remove and return the oldest element if all together exceed the limit, or else return None."""
         if self._nbytes <= self._limit or not self._elements:
             return None
         element, idle = self._elements.popitem(last=False)
@@ -87,14 +91,15 @@ class IdleModels:
     """
 
     def __init__(self, limit_mb: float) -> None:
-        self._states = _States()
+        self._states = _StateFiles()
         self.close = self._states.close
         self._lock = threading.Lock()
         #: the number of running handlers of each role
         self._running: Counter[object] = Counter()
-        self._kept, self._replaced = _Recent(limit_mb * 1e6), _Recent(limit_mb * 1e6 * REPLACED)
+        self._kept = _ModelsInMemory(limit_mb * 1e6)
+        self._replaced = _ModelsInMemory(limit_mb * 1e6 * REPLACED)
         self._freed = 0
-        self._classes: dict[type, bool] = {}
+        self._can_free_class: dict[type, bool] = {}
         self._sizes: WeakKeyDictionary[ElementInstance[Any], int] = WeakKeyDictionary()
 
     def pace(self, actor: Actor, request: Request, work: Callable[[], Any]) -> Any:
@@ -102,7 +107,9 @@ class IdleModels:
 
         A `Runnable` role is never idle: its `run()` may use the model at any time, without a handler.
         """
-        role = None if request.kind is Kind.CONTROL else actor.roles.get(request.target[1])
+        if request.kind is Kind.CONTROL:
+            return work()
+        role = actor.roles.get(request.target[1])
         if role is None or isinstance(role, Runnable):
             return work()
         self.begin_use(role)
@@ -124,21 +131,24 @@ class IdleModels:
                 return
             del self._running[role]
         for attribute, element in elements.items():
-            if isinstance(element, ElementInstance) and (nbytes := self._size(element)):
+            if not isinstance(element, ElementInstance):
+                continue
+            nbytes = self._freeable_bytes(element)
+            if nbytes:
                 # no task follows the last one, so a model that is saved at the end needs its parameters
                 replaced = (
                     attribute == "model" and bool(_replaced_params(role)) and not element.is_read_at_end
                 )
-                self._add(element, _Idle(role, nbytes, replaced))
-        self._shrink()
+                self._mark_idle(element, _IdleModel(role, nbytes, replaced))
+        self._free_oldest()
 
-    def _size(self, element: ElementInstance[Any]) -> int:
-        """Return the size of a model, or 0 if it cannot be freed."""
+    def _freeable_bytes(self, element: ElementInstance[Any]) -> int:
+        """Return the size of an element's model, or 0 if it cannot be freed."""
         model: Any = element.resident
         cls = type(model)
-        if cls not in self._classes:
-            self._classes[cls] = can_be_put_away(cls)
-        if not self._classes[cls]:
+        if cls not in self._can_free_class:
+            self._can_free_class[cls] = can_be_put_away(cls)
+        if not self._can_free_class[cls]:
             return 0
         if is_instance(model, Freeable):
             nbytes: int = model.nbytes()
@@ -155,31 +165,39 @@ class IdleModels:
                 return 0
         return self._sizes[element]
 
-    def _add(self, element: ElementInstance[Any], idle: _Idle) -> None:
+    def _mark_idle(self, element: ElementInstance[Any], idle: _IdleModel) -> None:
+        """Put an element at the end of the queue of models that may be freed."""
         with self._lock:
             for recent in (self._kept, self._replaced):
                 recent.remove(element)
-            (self._replaced if idle.replaced else self._kept).add(element, idle)
+            if idle.replaced:
+                self._replaced.add(element, idle)
+            else:
+                self._kept.add(element, idle)
 
-    def _shrink(self) -> None:
-        """Free models until the others fit into the limits."""
+    def _free_oldest(self) -> None:
+        """Free the models that have been idle for longest, until the others fit into the limits."""
         for _ in range(AT_ONCE):
             with self._lock:
-                found = self._replaced.excess() or self._kept.excess()
+                found = self._replaced.pop_oldest_over_limit() or self._kept.pop_oldest_over_limit()
                 if found is None:
                     return
                 element, idle = found
                 if idle.role in self._running:
                     continue  # it is added again after the handler
             try:
-                if element.put_away(partial(self._put, idle)):
-                    self._trim(idle.nbytes)
+                if element.put_away(partial(self._save_and_free, idle)):
+                    self._release_to_system(idle.nbytes)
                 elif element.resident is not None:
-                    self._add(element, idle)  # something refers to it, such as the error of a handler
+                    self._mark_idle(element, idle)  # something refers to it, such as the error of a handler
             except Exception:  # the handler that has just ended is not to blame
                 logger.warning("%r stays in memory, as its state cannot be saved", element, exc_info=True)
 
-    def _put(self, idle: _Idle, model: Any, again: Get | None) -> Get | None:
+    def _save_and_free(self, idle: _IdleModel, model: Any, construct: Get | None) -> Get | None:
+        """Move a model's state to files. Return a function that restores the model, or None to keep it.
+
+        `construct` makes a new model, if the element can do that.
+        """
         if isinstance(model, Freeable):
             # a handler may have run since the role became idle
             values, fill = model.free(replaced=_replaced_params(idle.role) if idle.replaced else ())
@@ -188,11 +206,16 @@ class IdleModels:
             except BaseException:
                 fill(values)
                 raise
-            return partial(_filled, model, fill, read)
-        return None if again is None else partial(_constructed, again, self._states.save(model.state_dict()))
+            return partial(_refill_model, model, fill, read)
+        if construct is None:
+            return None
+        return partial(_rebuild_model, construct, self._states.save(model.state_dict()))
 
-    def _trim(self, nbytes: int) -> None:
-        """Return freed memory to the system. Small objects split the gaps that large arrays leave."""
+    def _release_to_system(self, nbytes: int) -> None:
+        """Count freed bytes, and regularly make the C library return its unused memory to the system.
+
+        It would not do so by itself, because small objects split the gaps that large arrays leave.
+        """
         with self._lock:
             self._freed += nbytes
             if self._freed < TRIM_BYTES:
@@ -208,19 +231,21 @@ def _replaced_params(role: object) -> Collection[str]:
     return replaced
 
 
-def _filled(model: Any, fill: Callable[[Any], None], read: Get) -> Any:
+def _refill_model(model: Any, fill: Callable[[Any], None], read: Get) -> Any:
+    """Restore a freed model in place, by giving `fill` the saved values, and return the model."""
     fill(read())
     return model
 
 
-def _constructed(again: Get, read: Get) -> Any:
-    model = again()
+def _rebuild_model(construct: Get, read: Get) -> Any:
+    """Construct a new model, load the saved state into it, and return it."""
+    model = construct()
     model.load_state_dict(read())
     return model
 
 
-class _States:
-    """States in files. Equal arrays are stored once."""
+class _StateFiles:
+    """Temporary files with the states of freed models. Equal arrays are stored once."""
 
     def __init__(self) -> None:
         self._codec = Codec(allow_pickle=True)
@@ -231,9 +256,10 @@ class _States:
     def save(self, state: Any) -> Get:
         """Save a state. Return the function that reads it, which can be called once."""
         body = self._codec.encode(state)
-        return partial(self._read, body.header, [self._store(buffer) for buffer in body.buffers])
+        return partial(self._load_state, body.header, [self._store_buffer(buffer) for buffer in body.buffers])
 
-    def _store(self, buffer: memoryview) -> bytes | str:
+    def _store_buffer(self, buffer: memoryview) -> bytes | str:
+        """Write a buffer to a file, and return the file's name. Return a small buffer itself."""
         if buffer.nbytes < SMALL_BYTES:
             return bytes(buffer)
         name = hashlib.sha256(buffer, usedforsecurity=False).hexdigest()
@@ -248,11 +274,13 @@ class _States:
             self._users[name] += 1
         return name
 
-    def _read(self, header: bytes, stored: Sequence[bytes | str]) -> Any:
-        buffers = [each if isinstance(each, bytes) else self._take(each) for each in stored]
+    def _load_state(self, header: bytes, stored: Sequence[bytes | str]) -> Any:
+        """Decode a state from its header and the results of `_store_buffer`."""
+        buffers = [each if isinstance(each, bytes) else self._take_file(each) for each in stored]
         return self._codec.decode(Body(header, tuple(map(memoryview, buffers))))
 
-    def _take(self, name: str) -> bytes:
+    def _take_file(self, name: str) -> bytes:
+        """Return the content of a file, and delete the file if no other state needs it."""
         with self._lock:
             assert self._folder is not None
             path = Path(self._folder.name, name)
@@ -264,6 +292,7 @@ class _States:
         return content
 
     def close(self) -> None:
+        """Delete all files."""
         if self._folder is not None:
             self._folder.cleanup()
 

@@ -18,6 +18,7 @@ class PickleWarnings:
         self._seen: set[tuple[str, str]] = set()
 
     def __call__(self, envelope: Envelope, body: Body) -> None:
+        """Warn of each pickled type in a message, unless this channel has had that warning."""
         if envelope.kind is Kind.RESULT:
             where = f"the result of {envelope.source[1]}.{envelope.channel}"
         elif envelope.kind is Kind.EVENT:

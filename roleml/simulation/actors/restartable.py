@@ -52,7 +52,7 @@ Listener = Callable[[str, BaseException | None], None]
 
 
 class SimulatedProcess:
-    """The process of one actor, on its device. After a crash, `actor` is a new object.
+    """The imagined process of one actor, which its device may crash. After that, `actor` is a new object.
 
     A new process has the same configuration, and continues from the last checkpoint if there is one.
 
@@ -69,7 +69,7 @@ class SimulatedProcess:
         feed: Feed | None = None,
         like: Context | None = None,
     ) -> None:
-        self._like = like
+        self._template_context = like
         self._config = config
         self._broker = broker
         self.device = device
@@ -83,7 +83,7 @@ class SimulatedProcess:
         self._listener: Listener = lambda role, error: None
         self._transport: SimulatedTransport | None = None
         self._pacer: Pacer | None = None
-        self._logged: list[Entry] = []
+        self._kept_metrics: list[Entry] = []
         self._last_report: Report = {}
         #: the channels whose handlers have run, in any process, if the device slows them
         self.paced: set[str] = set()
@@ -95,7 +95,7 @@ class SimulatedProcess:
         #: the accounts of the processes that have not been exported since their end, if the run is recorded
         self._accounts: list[Account] = []
         self._outages_until_s = 0.0
-        self.actor = self._build(config)
+        self.actor = self._build_actor(config)
 
     @property
     def sent(self) -> Sent:
@@ -106,19 +106,26 @@ class SimulatedProcess:
     @property
     def metrics(self) -> list[Entry]:
         """The metrics that the roles of this actor have logged, in all of its processes."""
-        return list(self._logged)
+        return list(self._kept_metrics)
 
     def report(self) -> Report:
         """Return the report of the actor. While it is down, this is the one from before its crash."""
-        return self.actor.report() if self._running else self._last_report
+        if self._running:
+            return self.actor.report()
+        return self._last_report
 
     def reports(self) -> dict[str, Report]:
-        """Return the report of the actor by its name, or those of the clients that it stands for."""
+        """Return status reports by name: the actor's own, or for a group trainer those of its clients."""
         report = self.report()
-        return {self._config["name"]: report} if self.group is None else self.group.client_reports(report)
+        if self.group is None:
+            return {self._config["name"]: report}
+        return self.group.client_reports(report)
 
     def accounts(self, known: Mapping[str, int]) -> list[dict[str, Any]]:
-        """Export the account of each process of this actor, with the outages of its device so far."""
+        """Export the actor's log of calls, bytes and outages: one account for each of its starts.
+
+        `known` has the number of entries of each account that the record has already.
+        """
         accounts = list(self._accounts)
         if not accounts:
             return []
@@ -135,7 +142,7 @@ class SimulatedProcess:
         return [account.export(known) for account in accounts]
 
     def when_returned(self, listener: Listener) -> None:
-        """See `BaseActor.when_returned`. After a final crash, all roles count as returned."""
+        """Call `listener(role, error)` when a role's `run()` ends, or when the actor crashes for good."""
         self._listener = listener
 
     def start(self) -> None:
@@ -153,7 +160,7 @@ class SimulatedProcess:
             self._timeline.restarts[self._config["name"]] = self._await_restart
         now_s = self._timeline.now_s if is_clock_virtual() else 0.0  # a resumed run keeps its virtual time
         begin_s, end_s = self.device.running.interval(now_s)
-        self._at(now_s if begin_s > now_s else end_s, self._crash)
+        self._schedule(now_s if begin_s > now_s else end_s, self._crash)
 
     def stop(self, timeout_s: float) -> None:
         """Stop the actor permanently."""
@@ -164,33 +171,39 @@ class SimulatedProcess:
             self.group.close(timeout_s)
 
     def _await_restart(self) -> bool:
+        """Wait for the restart after a crash. Return False if the actor has not crashed, or stays down."""
         if not self._crashes_not_awaited:
             return False
         self._crashes_not_awaited -= 1
         return take(self._restarts)
 
-    def _at(self, time_s: float, action: Callable[[float], None]) -> None:
+    def _schedule(self, time_s: float, action: Callable[[float], None]) -> None:
         """Run an action at this time, in a thread that may block, unless the simulation has ended."""
         if time_s < math.inf:
-            self._timeline.at(time_s, lambda: shared_pool().submit(partial(self._act, action, time_s)))
+            self._timeline.at(
+                time_s, lambda: shared_pool().submit(partial(self._run_unless_stopped, action, time_s))
+            )
 
-    def _act(self, action: Callable[[float], None], time_s: float) -> None:
+    def _run_unless_stopped(self, action: Callable[[float], None], time_s: float) -> None:
+        """Run a scheduled crash or restart, unless the actor or the simulation has been stopped."""
         with self._lock:
             if self._timeline.runs and not self._stopped:
                 action(time_s)
 
     def _crash(self, time_s: float) -> None:
+        """Kill the actor, drop its messages in transit, and schedule its restart if the device has one."""
         name = self.actor.profile.name
         logger.info("%s crashes", name)
         self._last_report = self.actor.report()
-        self._sent, self._running = self.sent, False
+        self._sent = self.sent
+        self._running = False
         self._crashes_not_awaited += 1
         if self._transport is not None:
             self._transport.crash()
         roles = list(self.actor.roles)
         self.actor.kill()
         begin_s, _ = self.device.running.interval(time_s)
-        self._at(begin_s, self._start_again)
+        self._schedule(begin_s, self._restart)
         if begin_s == math.inf:
             self._restarts.put(False)
             for told in self._last_report["roles"].values():
@@ -198,42 +211,50 @@ class SimulatedProcess:
             for role in roles:
                 self._listener(role, None)
 
-    def _start_again(self, time_s: float) -> None:
+    def _restart(self, time_s: float) -> None:
+        """Build and start a new actor, from the checkpoint if there is one, and schedule the next crash."""
         resume = self._config.get("checkpoint") is not None
-        with _beside_others():
-            self.actor = self._build({**self._config, "resume": resume})
+        with _preserving_process_state():
+            self.actor = self._build_actor({**self._config, "resume": resume})
             self.actor.start()
         self._running = True
         self._restarts.put(True)
         logger.info("restarting %s", self.actor.profile.name)
         _, end_s = self.device.running.interval(time_s)
-        self._at(end_s, self._crash)
+        self._schedule(end_s, self._crash)
 
-    def _build(self, config: Mapping[str, Any]) -> Actor:
+    def _build_actor(self, config: Mapping[str, Any]) -> Actor:
+        """Build an actor that uses the simulated device, and whose metrics reach the feed."""
         if self.device.slows_handlers:
             self._pacer = Pacer(self.device, self._timeline, self.paced)
-        builder = _Builder(self._broker) if self._like is None else _LateBuilder(self._broker, self._like)
+        if self._template_context is None:
+            builder = _Builder(self._broker)
+        else:
+            builder = _LateBuilder(self._broker, self._template_context)
         builder.group_trainers = config.get(GROUPS, {})
         own = {key: each for key, each in config.items() if key not in (CLIENTS, GROUPS)}
         if GROUPS in config:  # its members are parsed already, and may be a million
             builder.relationships |= own.pop("relationships")
         builder.load_config(own)
-        with wrapped_transports(self._wrap):
+        with wrapped_transports(self._simulate_connection):
             actor = builder.build()
         if self._feed.recorded_actors and CLIENTS not in config:
             self._accounts.append(mailbox_of(actor).account)
             self._accounts[-1].start_log(self._feed.recorded_actors)
         if CLIENTS in config:
-            self._add_group(actor, config[CLIENTS])
+            self._add_group_trainer(actor, config[CLIENTS])
         else:
-            actor.pace_with(partial(self._pace, actor))
-        actor.when_returned(partial(self._returned, actor))
-        actor.when_emitted(lambda role, *event: self._emitted(RoleInstanceID(config["name"], role), *event))
+            actor.pace_with(partial(self._run_handler, actor))
+        actor.when_returned(partial(self._report_end_of_run, actor))
+        actor.when_emitted(
+            lambda role, *event: self._record_metrics_event(RoleInstanceID(config["name"], role), *event)
+        )
         if builder.allow_pickle is None:  # only the embedded broker allows them by default
             when_pickled(actor, PickleWarnings())
         return actor
 
-    def _add_group(self, actor: Actor, clients: Mapping[str, Mapping[str, Any]]) -> None:
+    def _add_group_trainer(self, actor: Actor, clients: Mapping[str, Mapping[str, Any]]) -> None:
+        """Give the actor the role that trains these clients. If that fails, stop the actor."""
         self.group = GroupTrainer(clients, self._mark_client_busy, self._log_client_metrics)
         with ExitStack() as unless_failed:
             unless_failed.callback(actor.stop)
@@ -255,21 +276,25 @@ class SimulatedProcess:
             self._feed.end_client_task(key)
 
     def _log_client_metrics(self, client: RoleInstanceID, step: int, values: Mapping[str, Any]) -> None:
+        """Record the metrics of a client that the group trainer stands for."""
         self._add_entry(Entry(time.time(), client, step, dict(values)))
 
-    def _pace(self, host: Actor, request: Request, work: Callable[[], Any]) -> Any:
+    def _run_handler(self, host: Actor, request: Request, work: Callable[[], Any]) -> Any:
+        """Run the handler `work` at the device's speed, with one torch thread, and track the role as busy."""
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, host))
         if self._pacer is not None:
-            pace = partial(_both, self._pacer, pace)
+            pace = partial(_nest_paces, self._pacer, pace)
         return self._feed.pace(pace, request, work)
 
-    def _wrap(self, transport: Transport) -> Transport:
+    def _simulate_connection(self, transport: Transport) -> Transport:
+        """Wrap a transport so that it has the device's delays and crashes, if the device has any."""
         if not (self.device.delays_messages or self.device.crashes):
             return transport
         self._transport = SimulatedTransport(transport, self.device, self._timeline)
         return self._transport
 
-    def _emitted(self, source: RoleInstanceID, channel: str, message: Message) -> None:
+    def _record_metrics_event(self, source: RoleInstanceID, channel: str, message: Message) -> None:
+        """Record an event that a role has emitted, if it carries metrics."""
         if channel != METRICS:
             return
         try:
@@ -279,11 +304,13 @@ class SimulatedProcess:
         self._add_entry(entry)
 
     def _add_entry(self, entry: Entry) -> None:
+        """Forward an entry of metrics to the feed, and keep it if the outcome needs it."""
         self._feed.add(entry)
         if self._feed.keeps_metrics:
-            self._logged.append(entry)
+            self._kept_metrics.append(entry)
 
-    def _returned(self, actor: Actor, role: str, error: BaseException | None) -> None:
+    def _report_end_of_run(self, actor: Actor, role: str, error: BaseException | None) -> None:
+        """Tell the listener that a role's `run()` has ended, unless a simulated crash has ended it."""
         if not actor.killed:
             self._listener(role, error)
 
@@ -294,12 +321,15 @@ def use_one_thread_of_torch() -> Callable[[], object]:
     Threads that have not used torch yet do the same. The variable OMP_NUM_THREADS takes precedence.
     """
     torch = sys.modules.get("torch")  # another thread may be importing it, and then functions are missing
-    used, use = getattr(torch, "get_num_threads", None), getattr(torch, "set_num_threads", None)
-    # Asking for the number also makes a new thread adopt it for all of torch.
-    if used is None or use is None or (before := used()) == 1 or "OMP_NUM_THREADS" in os.environ:
+    get_threads = getattr(torch, "get_num_threads", None)
+    set_threads = getattr(torch, "set_num_threads", None)
+    if get_threads is None or set_threads is None:
         return lambda: None
-    use(1)
-    return partial(use, before)
+    before = get_threads()  # asking for the number also makes a new thread adopt it for all of torch
+    if before == 1 or "OMP_NUM_THREADS" in os.environ:
+        return lambda: None
+    set_threads(1)
+    return partial(set_threads, before)
 
 
 def in_one_thread(pace: Pace, request: Request, work: Callable[[], Any]) -> Any:
@@ -312,7 +342,8 @@ def in_one_thread(pace: Pace, request: Request, work: Callable[[], Any]) -> Any:
     return pace(request, work)
 
 
-def _both(outer: Pace, inner: Pace, request: Request, work: Callable[[], Any]) -> Any:
+def _nest_paces(outer: Pace, inner: Pace, request: Request, work: Callable[[], Any]) -> Any:
+    """Run the handler `work` through two wrappers, `inner` within `outer`."""
     return outer(request, partial(inner, request, work))
 
 
@@ -325,9 +356,11 @@ class _Builder(ActorBuilder):
         self.group_trainers: Mapping[str, RoleInstanceID] = {}
 
     def broker_url(self) -> str:
+        """Return the simulation's broker, whatever the configuration or the environment names."""
         return self._url
 
     def _build_context(self, profile: ActorProfile) -> Context:
+        """Build the actor's context, which also tells it the group trainer of each client."""
         return super()._build_context(profile)._replace(group_trainers=self.group_trainers)
 
 
@@ -342,9 +375,11 @@ class _LateBuilder(_Builder):
         self._ctx = like
 
     def load_config(self, config: Mapping[str, Any], marks: object = None) -> None:
+        """Load a configuration without checking it."""
         self._load_config(without_empty(config))
 
     def build(self) -> Actor:
+        """Build the actor with a copy of the first actor's context, and its own name and relationships."""
         assert self.profile is not None
         members = {name: map(as_instance, each) for name, each in self.relationships.items()}
         self._ctx = self._ctx._replace(
@@ -357,6 +392,7 @@ class _LateBuilder(_Builder):
             return super().build()
 
     def _build_context(self, profile: ActorProfile) -> Context:
+        """Return the context that :meth:`build` has prepared."""
         return self._ctx
 
     def _configure_logging(self, ctx: Context) -> None:
@@ -364,9 +400,10 @@ class _LateBuilder(_Builder):
 
 
 @contextmanager
-def _beside_others() -> Iterator[None]:
+def _preserving_process_state() -> Iterator[None]:
     """Preserve the random numbers and the context of this process, because other actors use them."""
-    generators, latest = rng_state.capture(), Context.active_context()
+    generators = rng_state.capture()
+    latest = Context.active_context()
     try:
         yield
     finally:

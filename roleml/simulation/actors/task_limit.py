@@ -13,14 +13,17 @@ from roleml.shared.executors import shared_pool
 #: The interval at which the limit is chosen.
 INTERVAL_S = 0.1
 #: Tasks are short if at least this many end in an interval, and each needs less than this processor time.
-SEVERAL, SHORT_S = 4, 0.015
+SEVERAL = 4
+SHORT_S = 0.015
 #: Below this share of a processor, tasks sleep or wait. They would take longer one after the other.
 BUSY = 1 / 3
 
 
 def cores() -> int:
     """Return the number of cores that this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
 
 
 def cores_for_worker(workers: int) -> int:
@@ -33,14 +36,17 @@ def cores_for_worker(workers: int) -> int:
 
 
 def are_short(ended: int, processor_s: float, interval_s: float) -> bool:
-    """Tell whether the tasks of an interval were short, from their number and the time of the process."""
+    """Return True if an interval was filled with tasks that are too short to gain from threads.
+
+    In the interval, `ended` tasks have finished, and the process has computed for `processor_s`.
+    """
     return ended >= SEVERAL and BUSY * interval_s <= processor_s < ended * SHORT_S
 
 
 class TaskLimit:
-    """Lets long tasks use all cores, and runs short ones one after the other.
+    """A controller that lets long tasks use all cores, and runs short ones one after the other.
 
-    Short tasks consist of Python and small operations. Side by side, they would hand over Python's lock at
+    Short tasks consist of Python and small operations. Side by side, they would hand over the GIL at
     each operation of torch, which takes longer than the operation. A limit that the pool has raised stays,
     because such tasks wait for each other.
 
@@ -55,10 +61,10 @@ class TaskLimit:
         self._cancel_timer: Callable[[], None] = lambda: None
 
     def begin(self, cores: int) -> None:
-        """Limit the tasks of this process."""
+        """Let at most `cores` tasks compute at a time in this process, and keep adapting that limit."""
         self._cores = shared_pool().limit = cores
         if cores > 1:
-            self._choose(self._ended(), time.process_time(), time.monotonic())
+            self._adapt_limit(self._ended(), time.process_time(), time.monotonic())
 
     def end(self) -> None:
         """Remove the limit."""
@@ -66,7 +72,7 @@ class TaskLimit:
             self._cores = shared_pool().limit = None
             self._cancel_timer()
 
-    def _choose(self, ended_before: int, used_before_s: float, before_s: float) -> None:
+    def _adapt_limit(self, ended_before: int, used_before_s: float, before_s: float) -> None:
         """Set the limit from the tasks and processor time since the last call, and schedule the next call."""
         ended = self._ended()
         used_s = time.process_time()
@@ -79,4 +85,6 @@ class TaskLimit:
             limit = 1 if short else self._cores
             if pool.limit != limit:
                 pool.limit = limit
-            self._cancel_timer = shared_clock().after(INTERVAL_S, lambda: self._choose(ended, used_s, now_s))
+            self._cancel_timer = shared_clock().after(
+                INTERVAL_S, lambda: self._adapt_limit(ended, used_s, now_s)
+            )

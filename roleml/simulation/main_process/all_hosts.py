@@ -285,7 +285,7 @@ class Hosts:
         self._stack.enter_context(RunTasks(queues, logger.debug))
         for (title, line), names in zip(joined, self._remote, strict=True):
             setup = self._setup_for(names)
-            on_lost = partial(self._rescue.lose, names[0]) if groups else self._end
+            on_lost = partial(self._rescue.handle_loss, names[0]) if groups else self._end
             worker = RemoteWorker(title, line, setup, self._returned, on_lost, self._logged_remotely)
             self._workers.append(worker)
             if groups:

@@ -14,7 +14,7 @@ class Availability:
     """The base class of availabilities. This one is connected, or running, all the time."""
 
     def interval(self, time_s: float) -> tuple[float, float]:
-        """Return begin and end of the first interval online that ends after ``time_s``; ``inf``: never."""
+        """Return `(begin, end)` of the current or next online interval. Without one, both are infinite."""
         return 0.0, math.inf
 
     def next_online(self, time_s: float) -> float:
@@ -49,7 +49,7 @@ ONLINE_ALWAYS = ALWAYS
 
 
 class Intervals(Availability):
-    """Available during these intervals. An end of ``None`` is open.
+    """An availability during fixed intervals. An end of ``None`` is open.
 
     Overlapping intervals become one. Those that only touch stay apart, since a process crashes at each end.
     With ``period_s``, the intervals repeat; all of them must end within the period.
@@ -66,13 +66,15 @@ class Intervals(Availability):
                 self._intervals.append((begin_s, end_s))
 
     def interval(self, time_s: float) -> tuple[float, float]:
+        """Return `(begin, end)` of the current or next online interval, which may be in a later period."""
         if self._period_s is None or not self._intervals:
-            return self._first_after(time_s, 0.0)
+            return self._first_ending_after(time_s, 0.0)
         cycles = itertools.count(max(0, int(time_s // self._period_s) - 1))  # one earlier, for rounding
-        found = (self._first_after(time_s, cycle * self._period_s) for cycle in cycles)
+        found = (self._first_ending_after(time_s, cycle * self._period_s) for cycle in cycles)
         return next(each for each in found if each[0] < math.inf)
 
-    def _first_after(self, time_s: float, offset_s: float) -> tuple[float, float]:
+    def _first_ending_after(self, time_s: float, offset_s: float) -> tuple[float, float]:
+        """Shift the intervals by `offset_s`, and return the first that ends after `time_s`, or infinities."""
         position = bisect.bisect_right(self._intervals, time_s, key=lambda each: offset_s + each[1])
         if position == len(self._intervals):
             return math.inf, math.inf
@@ -81,7 +83,7 @@ class Intervals(Availability):
 
 
 class OnOff(Availability):
-    """Alternately online and offline, for exponential times with these means.
+    """An availability that alternates between online and offline, for exponentially distributed times.
 
     It begins online. With ``random_start``, it is as likely to be online at the start as at any later time.
     """
@@ -97,6 +99,7 @@ class OnOff(Availability):
             self._changes = [draws.expovariate(1 / mean_off_s)]  # the rest of such a time has the same mean
 
     def interval(self, time_s: float) -> tuple[float, float]:
+        """Return `(begin, end)` of the current or next online interval, drawing new ones as needed."""
         with self._lock:
             while self._changes[-1] <= time_s or len(self._changes) % 2:
                 mean_s = self._means_s[(len(self._changes) - 1) % 2]

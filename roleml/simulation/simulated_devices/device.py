@@ -66,15 +66,18 @@ class Device:
 
     @property
     def slows_handlers(self) -> bool:
+        """True if handlers take longer on this device than they really compute."""
         return self.speed < 1.0 or bool(self.seconds) or self.seconds_per_sample is not None
 
     @property
     def delays_messages(self) -> bool:
+        """True if the connection has a limited rate, a latency, or outages."""
         limited = min(self.up_bytes_per_s, self.down_bytes_per_s) < math.inf
         return limited or self.latency_s + self.jitter_s > 0 or self.online is not ALWAYS
 
     @property
     def crashes(self) -> bool:
+        """True if the actor's process is down at some time."""
         return self.running is not ALWAYS
 
     def draws(self, purpose: str) -> random.Random:
@@ -88,25 +91,29 @@ def warn_of_unmatched(
     conductor: str | None = None,
     name_of: Callable[[str], str] = str,
 ) -> None:
-    """Log the patterns that give no actor its device, and the settings that cannot have an effect.
+    """Warn of each pattern in `devices` that matches no actor, or whose settings cannot have an effect.
 
     `name_of` returns the user's name for an actor.
     """
     for pattern, own in _actors_by_pattern(devices, actors).items():
         given = keys_of(devices[pattern]) if isinstance(devices, Mapping) else {}
-        speed = 1 if "seconds_per_sample" in given else given.get("speed", 1)
+        speed = given.get("speed", 1)
+        if isinstance(speed, Sequence):
+            speed = max(speed)
         text = None
         if not own and match_actors(actors, pattern):
             text = "has no effect, as an earlier pattern matches each of its actors; move it up"
         elif not own:
             near = nearest(pattern, [*actors, *map(name_of, actors)])
-            text = f"matches none of the {len(actors)} actors" + (f"; the nearest is {near}" if near else "")
-        elif (max(speed) if isinstance(speed, Sequence) else speed) > 1:
+            text = f"matches none of the {len(actors)} actors"
+            if near:
+                text += f"; the nearest is {near}"
+        elif speed > 1 and "seconds_per_sample" not in given:
             text = "has a speed above 1, which counts as 1; slow the other devices instead"
         elif own == [conductor] and given.keys() & set(RUNNING):
             text = "only matches the Conductor, which never crashes"
         if text is not None:
-            warn_once(logger, f"devices: {_with_names(pattern, name_of)!r} {text}")
+            warn_once(logger, f"devices: {_pattern_with_user_names(pattern, name_of)!r} {text}")
 
 
 def warn_of_unused(
@@ -115,12 +122,13 @@ def warn_of_unused(
     paced: Mapping[str, Collection[str]],
     name_of: Callable[[str], str] = str,
 ) -> None:
-    """Log the settings that have slowed nothing in a run. `paced` has the handled channels by actor."""
+    """Warn of device settings that have slowed nothing. `paced` has the handled channels of each actor."""
     for pattern, own in _actors_by_pattern(devices, actors).items():
         if not own:
             continue
-        shown = _with_names(pattern, name_of)
-        device, called = device_of(own[0], devices, 0), {each for name in own for each in paced.get(name, ())}
+        shown = _pattern_with_user_names(pattern, name_of)
+        device = device_of(own[0], devices, 0)
+        called = {each for name in own for each in paced.get(name, ())}
         if device.seconds_per_sample and TRAINED not in called:
             logger.warning(
                 "devices: 'seconds_per_sample' of %r slowed nothing: no handler of these actors has trained "
@@ -131,7 +139,8 @@ def warn_of_unused(
         if device.seconds_per_sample is None and device.speed < 1 and not called:
             text = "devices: 'speed' of %r slowed nothing: it slows handlers, not run(), and none has run"
             logger.warning(text, shown)
-        if unused := [name for name in device.seconds if to_standardized_name(name) not in called]:
+        unused = [name for name in device.seconds if to_standardized_name(name) not in called]
+        if unused:
             logger.warning(
                 "devices: 'seconds' of %r slowed nothing for %s, which these actors never handled; %s. "
                 "Measurements, such as tests, take no simulated time",
@@ -141,14 +150,15 @@ def warn_of_unused(
             )
 
 
-def _with_names(pattern: str, name_of: Callable[[str], str]) -> str:
+def _pattern_with_user_names(pattern: str, name_of: Callable[[str], str]) -> str:
     """Return a pattern such as "client1|client2" with the user's names, as in "north|south"."""
     return "|".join(map(name_of, pattern.split("|")))
 
 
 def _actors_by_pattern(patterns: Iterable[str], actors: Sequence[str]) -> dict[str, list[str]]:
     """Return for each pattern the actors that no earlier one matches."""
-    found, taken = {}, set[str]()
+    found = {}
+    taken = set[str]()
     for pattern in patterns:
         found[pattern] = [name for name in match_actors(actors, pattern) if name not in taken]
         taken.update(found[pattern])
@@ -160,20 +170,26 @@ def device_of(actor: str, devices: Mapping[str, Any], seed: int) -> Device:
     for pattern, spec in devices.items():
         if match_actors([actor], pattern):
             known = {key: value for key, value in keys_of(spec).items() if key in DEVICE.fields}
-            return _device(DeviceOptions(**known), actor, seed)
+            return _draw_device(DeviceOptions(**known), actor, seed)
     return Device(seed=f"{seed}/{actor}")
 
 
-def _device(options: DeviceOptions, actor: str, seed: int) -> Device:
+def _draw_device(options: DeviceOptions, actor: str, seed: int) -> Device:
+    """Create an actor's device from an entry of `devices`, drawing a value from each range."""
     perfect = Device(seed=f"{seed}/{actor}")
 
     def value(key: str) -> float:
+        """Return an option's number, which is drawn if it is a range, and infinite if it is not set."""
         given = getattr(options, key)
-        return math.inf if given is None else drawn(given, perfect.draws(key))
+        if given is None:
+            return math.inf
+        return drawn(given, perfect.draws(key))
 
     online = running = ALWAYS
     if options.trace is not None:
-        online = Intervals(_traced(read_trace(options.trace), actor, seed), options.trace_period_s)
+        online = Intervals(
+            _intervals_from_trace(read_trace(options.trace), actor, seed), options.trace_period_s
+        )
     elif options.online is not None:
         online = Intervals(options.online)
     elif options.mean_on_s and options.mean_off_s:
@@ -198,8 +214,8 @@ def _device(options: DeviceOptions, actor: str, seed: int) -> Device:
     )
 
 
-def _traced(trace: Trace, actor: str, seed: int) -> list[tuple[float, float]]:
-    """Return the intervals of the trace's device with the actor's name, or else of one that is dealt to it.
+def _intervals_from_trace(trace: Trace, actor: str, seed: int) -> list[tuple[float, float]]:
+    """Return an actor's online intervals: those under its name in the trace, or those of a random device.
 
     The number in a name such as `client7` is a place in the shuffled devices. So numbered actors only share a
     device if the trace has too few.
@@ -207,14 +223,16 @@ def _traced(trace: Trace, actor: str, seed: int) -> list[tuple[float, float]]:
     if actor in trace.intervals:
         return trace.intervals[actor]
     stem = re.sub(r"\d+$", "", actor)
-    names = _shuffled(trace, f"{seed}/{stem}")
+    names = _shuffled_device_names(trace, f"{seed}/{stem}")
     return trace.intervals[names[int(actor.removeprefix(stem) or 0) % len(names)]]
 
 
 @lru_cache(maxsize=8)
-def _shuffled(trace: Trace, seed: str) -> list[str]:
+def _shuffled_device_names(trace: Trace, seed: str) -> list[str]:
+    """Return the names of a trace's devices in a random order that depends only on the seed."""
     return random.Random(seed).sample(sorted(trace.intervals), len(trace.intervals))
 
 
 def _bytes_per_s(mbps: float) -> float:
+    """Convert a rate from Mbit/s to bytes per second."""
     return mbps * 1e6 / BITS_PER_BYTE

@@ -51,19 +51,26 @@ class _Pipe:
         self._last_s = 0.0
         self._broken = False
 
-    def push(self, nbytes: int, out: Callable[[], None]) -> None:
+    def push(self, nbytes: int, deliver: Callable[[], None]) -> None:
+        """Queue a transfer of `nbytes`, and call `deliver` when it has passed through the pipe."""
         with self._lock:
             if self._broken:
                 return
-            self._waiting.append(out)
-            self._timeline.at(self._due_s(nbytes) if self._timeline.runs else 0.0, self._let_out)
+            self._waiting.append(deliver)
+            due_s = 0.0
+            if self._timeline.runs:
+                due_s = self._reserve_transfer(nbytes)
+            self._timeline.at(due_s, self._deliver_oldest)
 
     def push_message(
-        self, envelopes: Sequence[Envelope], nbytes: int, out: Callable[[list[Envelope]], None]
+        self, envelopes: Sequence[Envelope], nbytes: int, deliver: Callable[[list[Envelope]], None]
     ) -> None:
-        """Work like `push`. `out` gets the envelopes, whose notes then have the time in this pipe."""
+        """Queue a message, and call `deliver` with its envelopes when it has passed through the pipe.
+
+        The accounting notes of these envelopes then include the time in the pipe.
+        """
         if not (envelopes and self._timeline.runs):
-            self.push(nbytes, partial(out, list(envelopes)))
+            self.push(nbytes, partial(deliver, list(envelopes)))
             return
         note = envelopes[0].note
         with self._lock:
@@ -72,19 +79,22 @@ class _Pipe:
             now_s = self._timeline.now_s
             if note is not None and note.purpose == MEASUREMENT:
                 for envelope in envelopes:
-                    self._push_measurement(envelope, now_s, partial(out, [envelope]))
+                    self._push_measurement(envelope, now_s, partial(deliver, [envelope]))
                 return
-            due_s = self._due_s(0 if note and note.purpose else nbytes)
+            due_s = self._reserve_transfer(0 if note and note.purpose else nbytes)
             for envelope in envelopes:
-                self._keep_order(envelope, now_s, due_s)
+                self._record_arrival_time(envelope, now_s, due_s)
             if note is not None and now_s < due_s < math.inf:
-                steps = self._steps(now_s, due_s, envelopes[0].channel)
+                steps = self._transfer_steps(now_s, due_s, envelopes[0].channel)
                 envelopes = [_with_transfer(envelope, steps) for envelope in envelopes]
-            self._waiting.append(partial(out, list(envelopes)))
-            self._timeline.at(due_s, self._let_out)
+            self._waiting.append(partial(deliver, list(envelopes)))
+            self._timeline.at(due_s, self._deliver_oldest)
 
-    def _keep_order(self, envelope: Envelope, now_s: float, due_s: float) -> None:
-        """Remember when a request or event is due. Forget a task that is cancelled, and what has left."""
+    def _record_arrival_time(self, envelope: Envelope, now_s: float, due_s: float) -> None:
+        """Record when a request or event will arrive, so that no later measurement overtakes it.
+
+        This also forgets cancelled tasks, and the messages that have arrived.
+        """
         if envelope.kind in _ANSWERS or envelope.kind is Kind.CONTROL:
             return
         due = self._ordered.setdefault((envelope.source, envelope.target), {})
@@ -95,24 +105,26 @@ class _Pipe:
         if envelope.kind is not Kind.CANCEL:
             due[name] = due_s
 
-    def _push_measurement(self, envelope: Envelope, now_s: float, out: Callable[[], None]) -> None:
+    def _push_measurement(self, envelope: Envelope, now_s: float, deliver: Callable[[], None]) -> None:
+        """Queue a message of an evaluation. It waits only for earlier ones between the same two roles."""
         due_s = now_s
         if envelope.kind not in _ANSWERS:
             earlier = self._ordered.get((envelope.source, envelope.target), {})
             due_s = max([now_s, *earlier.values()])
-            self._keep_order(envelope, now_s, due_s)
-        self._measurements[out] = None
-        self._timeline.at(due_s, partial(self._let_measurement_out, out))
+            self._record_arrival_time(envelope, now_s, due_s)
+        self._measurements[deliver] = None
+        self._timeline.at(due_s, partial(self._deliver_measurement, deliver))
 
-    def _let_measurement_out(self, out: Callable[[], None]) -> None:
+    def _deliver_measurement(self, deliver: Callable[[], None]) -> None:
+        """Deliver a queued message of an evaluation, unless it was flushed or dropped meanwhile."""
         with self._letting_out:
             try:
-                del self._measurements[out]
+                del self._measurements[deliver]
             except KeyError:  # flushed before it was due, or dropped
                 return
-            out()
+            deliver()
 
-    def _steps(self, begin_s: float, end_s: float, channel: str) -> Steps:
+    def _transfer_steps(self, begin_s: float, end_s: float, channel: str) -> Steps:
         """Divide a message's time in this pipe into the device's outages, and the transfer between them."""
         seconds: list[float] = []  # alternately online and offline
         for down_s, up_s in self._device.online.outages(begin_s, end_s):
@@ -126,7 +138,8 @@ class _Pipe:
             Step(self._actor, phases[i % 2], each, channel) for i, each in enumerate(seconds) if each > 0
         )
 
-    def _due_s(self, nbytes: int) -> float:
+    def _reserve_transfer(self, nbytes: int) -> float:
+        """Occupy the pipe for a transfer of `nbytes` after the earlier ones, and return its arrival time."""
         device = self._device
         begin_s = max(self._timeline.now_s, self._free_s)
         self._free_s = device.online.done(begin_s, nbytes / self._rate)
@@ -139,7 +152,7 @@ class _Pipe:
         now_s = self._timeline.now_s
         return self._timeline.runs and self._device.online.next_online(now_s) > now_s + SHORT_OUTAGE_S
 
-    def may_pause(self) -> bool:
+    def has_outage_ahead(self) -> bool:
         """Return true if the device is offline, or will be."""
         if not self._timeline.runs:
             return False
@@ -155,24 +168,25 @@ class _Pipe:
             self._measurements.clear()
 
     def flush(self) -> None:
-        """Let all messages out immediately."""
+        """Deliver all queued messages immediately."""
         with self._letting_out:
             while self._waiting:
-                self._let_out()
-            for out in list(self._measurements):
-                self._let_measurement_out(out)
+                self._deliver_oldest()
+            for deliver in list(self._measurements):
+                self._deliver_measurement(deliver)
 
-    def _let_out(self) -> None:
+    def _deliver_oldest(self) -> None:
+        """Deliver the first queued message, if there is one."""
         with self._letting_out:
             try:
-                out = self._waiting.popleft()
+                deliver = self._waiting.popleft()
             except IndexError:  # flushed before it was due, or dropped
                 return
-            out()
+            deliver()
 
 
 def _with_transfer(envelope: Envelope, steps: Steps) -> Envelope:
-    """Return an envelope whose note has further steps of its transfer."""
+    """Return a copy of an envelope, with `steps` added to the transfer times in its accounting note."""
     assert envelope.note is not None
     return envelope._replace(note=envelope.note._replace(transfer=envelope.note.transfer + steps))
 
@@ -204,8 +218,9 @@ class SimulatedTransport(Transport):
             )
 
     def start(self, receiver: Receiver) -> None:
+        """Connect to the broker. Incoming messages reach `receiver` after the device's download time."""
         self._receiver = receiver
-        self._transport.start(_Delayed(receiver, self._down, self._transport, self._outages))
+        self._transport.start(_DelayedReceiver(receiver, self._down, self._transport, self._outages))
         if self._shows_outages:
             self._timeline.when_begun(self._outages.start)
 
@@ -219,6 +234,7 @@ class SimulatedTransport(Transport):
             self._transport.stop()
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
+        """Send a message after the device's upload time. After a crash, return it to the sender."""
         if self._crashed:
             for envelope in envelopes:
                 self._receiver.returned(envelope, Absence.STOPPED)
@@ -227,12 +243,14 @@ class SimulatedTransport(Transport):
         self._up.push_message(envelopes, body.nbytes, lambda sent: self._transport.send(sent, copy))
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
+        """Publish an event after the device's upload time."""
         copy = body.snapshot()
         self._up.push_message(
             [envelope], body.nbytes, lambda sent: self._transport.publish(sent[0], copy, stamps)
         )
 
     def stop(self) -> None:
+        """Deliver all messages in transit at once, and disconnect."""
         self._outages.stop()
         self._up.flush()
         self._transport.stop()
@@ -276,8 +294,9 @@ class SimulatedTransport(Transport):
         self._transport.unwatch(actor)
 
     def announce(self, state: Presence) -> None:
+        """Tell the other actors this one's presence. A current outage overrides it."""
         self._transport.announce(state)
-        self._outages.remind()
+        self._outages.repeat_announcement()
 
     def is_dormant(self, address: Address) -> bool:
         return self._transport.is_dormant(address)
@@ -286,7 +305,7 @@ class SimulatedTransport(Transport):
         return self._transport.stats()
 
 
-class _Delayed:
+class _DelayedReceiver:
     """A receiver whose messages arrive through a pipe."""
 
     def __init__(
@@ -299,25 +318,30 @@ class _Delayed:
         self._cancelled: set[tuple[str, str]] = set()  # calls whose cancellation is still in the pipe
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
+        """Queue an incoming message for its download. If the device is offline, answer as a broker would."""
         measures = envelope.note is not None and envelope.note.purpose == MEASUREMENT
         if measures and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
-            self._answer(envelope, Kind.RESULT, Answer.OFFLINE)
+            self._answer_for_actor(envelope, Kind.RESULT, Answer.OFFLINE)
             return
         if envelope.kind is Kind.CANCEL:
             self._cancelled.add((envelope.source[0], envelope.id))
-        elif envelope.kind is Kind.TASK and not self._transport.keeps_tasks and self._down.may_pause():
-            self._answer(envelope, Kind.ACCEPTED, Answer.STORED)  # as RabbitMQ would, so `call_task` returns
+        elif envelope.kind is Kind.TASK and not self._transport.keeps_tasks and self._down.has_outage_ahead():
+            self._answer_for_actor(
+                envelope, Kind.ACCEPTED, Answer.STORED
+            )  # as RabbitMQ would, so `call_task` returns
         elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
-            self._outages.remind()
-        self._down.push_message([envelope], body.nbytes, lambda arrived: self._take(arrived[0], body))
+            self._outages.repeat_announcement()
+        self._down.push_message(
+            [envelope], body.nbytes, lambda arrived: self._deliver_unless_cancelled(arrived[0], body)
+        )
 
-    def _answer(self, task: Envelope, kind: Kind, answer: Answer) -> None:
+    def _answer_for_actor(self, task: Envelope, kind: Kind, answer: Answer) -> None:
         """Answer a task in place of the actor, without a delay by its device."""
         note = task.note and Note(task.note.purpose)
         reply = Envelope(kind, task.id, task.target, task.source, task.channel, answer=answer, note=note)
         self._transport.send([reply], Codec().encode(None))
 
-    def _take(self, envelope: Envelope, body: Body) -> None:
+    def _deliver_unless_cancelled(self, envelope: Envelope, body: Body) -> None:
         """Deliver a message, unless it is a task that was cancelled in transit."""
         call = envelope.source[0], envelope.id
         if envelope.kind is Kind.CANCEL:
@@ -327,10 +351,13 @@ class _Delayed:
         self._receiver.deliver(envelope, body)
 
     def returned(self, envelope: Envelope, absence: Absence) -> None:
+        """Report an undeliverable message to the actor, after the device's latency."""
         self._down.push(0, partial(self._receiver.returned, envelope, absence))
 
     def kept(self, envelope: Envelope) -> None:
+        """Report to the actor that the broker has stored its task, after the device's latency."""
         self._down.push(0, partial(self._receiver.kept, envelope))
 
     def presence(self, actor: str, state: Presence) -> None:
+        """Report another actor's change of presence, after the device's latency."""
         self._down.push(0, partial(self._receiver.presence, actor, state))

@@ -24,7 +24,7 @@ class VisibleOutages:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Begin to follow the device. If it is offline now, it has never connected, which shows at once."""
+        """Begin to announce the device's outages. If it is offline already, announce that without delay."""
         now_s = self._timeline.now_s
         if self._online.next_online(now_s) > now_s:
             self._disconnect(now_s)
@@ -35,12 +35,13 @@ class VisibleOutages:
         """Announce nothing further, since the actor has stopped or crashed."""
         self._is_stopped = True
 
-    def remind(self) -> None:
+    def repeat_announcement(self) -> None:
         """Announce a current outage again, so that a new call of a service fails as with a real broker."""
         if self._is_down:
             self._timeline.at(0.0, self._announce_outage)
 
     def _announce_outage(self) -> None:
+        """Tell the other actors that this one is disconnected, if that is still true."""
         if self._is_down and self._timeline.runs and not self._is_stopped:
             self._transport.announce(Presence.DISCONNECTED)
 

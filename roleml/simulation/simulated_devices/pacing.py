@@ -33,9 +33,11 @@ class Pacer:
     """
 
     def __init__(self, device: Device, timeline: Timeline, seen: set[str] | None = None) -> None:
-        """The channel of each handler that runs is added to `seen`, and `TRAINED` once a handler trains."""
+        """Create the pacer. It adds each handled channel to `seen`, and `TRAINED` once a handler trains."""
         self._seen = set() if seen is None else seen
-        self._slowdown = max(0.0, 1 / device.speed - 1) if device.seconds_per_sample is None else 0.0
+        self._slowdown = 0.0
+        if device.seconds_per_sample is None:
+            self._slowdown = max(0.0, 1 / device.speed - 1)
         self._device = device
         self._seconds = {to_standardized_name(name): value for name, value in device.seconds.items()}
         self._timeline = timeline
@@ -44,6 +46,7 @@ class Pacer:
         self._draws: dict[str, random.Random] = {}
 
     def __call__(self, request: Request, work: Callable[[], Any]) -> Any:
+        """Run the handler `work`, pause for the extra time of the device, and return its result."""
         if request.kind is Kind.CONTROL or current_purpose.get() == MEASUREMENT:
             return work()
         if request.target[1] != NATIVE_ROLE_NAME:
@@ -51,10 +54,11 @@ class Pacer:
         if not self._timeline.runs:
             return work()
         outermost = not getattr(self._within, "handler", False)
-        least_s = self._least_s(request.channel)
+        least_s = self._draw_minimum_duration_s(request.channel)
         self._within.handler = True
         scales = outermost and self._slowdown > 0
-        began_s, computed_s = self._timeline.now_s, time.thread_time() if scales else 0.0
+        began_s = self._timeline.now_s
+        computed_s = time.thread_time() if scales else 0.0
         token = training_pace.set(self._pace_training)
         try:
             return work()
@@ -68,12 +72,15 @@ class Pacer:
                 self._timeline.pause(pause_s)
 
     def _pace_training(self, samples: float, spent_s: float) -> None:
+        """Pause for the device's time to train on this number of samples, minus the time already spent."""
         if (cost_s := self._device.seconds_per_sample) is not None and samples > 0:
             self._seen.add(TRAINED)
-            if (pause_s := samples * cost_s / self._device.speed - spent_s) > 0:
+            pause_s = samples * cost_s / self._device.speed - spent_s
+            if pause_s > 0:
                 self._timeline.pause(pause_s)
 
-    def _least_s(self, channel: str) -> float:
+    def _draw_minimum_duration_s(self, channel: str) -> float:
+        """Return the device's `seconds` for one call of a channel, or 0 if it has none for that channel."""
         if channel not in self._seconds:
             return 0.0
         with self._lock:

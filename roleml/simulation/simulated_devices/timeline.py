@@ -32,17 +32,22 @@ class Timeline:
         self._at_begin: list[Callable[[], object]] = []
         #: for each actor that crashes and has checkpoints, a function that waits for its next restart
         self.restarts: dict[str, Callable[[], bool]] = {}
-        self._thread = threading.Thread(target=self._run, name="roleml-simulated-links", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_due_actions, name="roleml-simulated-links", daemon=True
+        )
         self._thread.start()
 
     @property
     def runs(self) -> bool:
-        """True while devices have delays."""
+        """True between :meth:`begin` and :meth:`hurry`, which is the time in which devices have delays."""
         return self._begin_s is not None and not self._hurrying.is_set()
 
     @property
     def now_s(self) -> float:
-        return 0.0 if self._begin_s is None else time.monotonic() - self._begin_s
+        """The seconds since :meth:`begin`, or 0 before it."""
+        if self._begin_s is None:
+            return 0.0
+        return time.monotonic() - self._begin_s
 
     def begin(self, begin_s: float | None = None) -> None:
         """Start the time, now or at this value of `time.monotonic()`, which all processes share."""
@@ -58,7 +63,7 @@ class Timeline:
             action()
 
     def hurry(self) -> None:
-        """End the simulation: deliver all waiting messages immediately."""
+        """Switch off all simulated delays: end the pauses, and deliver the waiting messages immediately."""
         self._hurrying.set()
         with self._condition:
             self._condition.notify()
@@ -80,7 +85,8 @@ class Timeline:
 
     def pause(self, seconds: float) -> None:
         """Return after this time, after :meth:`hurry`, or when the current task is cancelled."""
-        over, cancellation = threading.Event(), current_cancellation.get()
+        over = threading.Event()
+        cancellation = current_cancellation.get()
         with self._condition:
             if self._hurrying.is_set():
                 return
@@ -96,11 +102,12 @@ class Timeline:
         """Wait until a crashed actor continues from its checkpoint. Return False if it never will."""
         return actor in self.restarts and self.restarts[actor]()
 
-    def _run(self) -> None:
+    def _run_due_actions(self) -> None:
+        """Run each scheduled action when it is due, until :meth:`stop`. This is the timeline's thread."""
         while True:
             with self._condition:
-                while not self._stopped and not self._is_due():
-                    self._condition.wait(self._wait_s())
+                while not self._stopped and not self._is_action_due():
+                    self._condition.wait(self._seconds_to_next_action())
                 if self._stopped:
                     return
                 action = heapq.heappop(self._due)[2]
@@ -110,8 +117,12 @@ class Timeline:
                 logger.exception("cannot forward a message")
             del action  # it may refer to large objects
 
-    def _is_due(self) -> bool:
+    def _is_action_due(self) -> bool:
+        """Return True if the earliest scheduled action should run now."""
         return bool(self._due) and (self._hurrying.is_set() or self._due[0][0] <= self.now_s)
 
-    def _wait_s(self) -> float | None:
-        return min(self._due[0][0] - self.now_s, threading.TIMEOUT_MAX) if self._due else None
+    def _seconds_to_next_action(self) -> float | None:
+        """Return the time until the earliest scheduled action, or None if there is none."""
+        if not self._due:
+            return None
+        return min(self._due[0][0] - self.now_s, threading.TIMEOUT_MAX)

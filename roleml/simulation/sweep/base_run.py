@@ -17,7 +17,11 @@ from roleml.simulation.command_line import read_experiment
 
 
 def experiment_of_run(path: str, **changes: Any) -> Experiment:
-    """Work like `read_experiment` for the folder of a run. Keep the short form, if the run had one."""
+    """Rebuild the experiment of the run in the folder `path`, and apply `Experiment.changed` to it.
+
+    The experiment has a section `federated` if the run had one. Raises CommandError if the folder has no run
+    that can be repeated.
+    """
     folder = Path(path)
     if not holds_run(folder):
         raise CommandError(f"{folder} is a folder without a run; name a configuration file, or one run")

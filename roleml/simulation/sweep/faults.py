@@ -18,7 +18,10 @@ from roleml.simulation.sweep.pool import reason
 #: The file in the folder of a sweep that has the `complete_list`.
 FAILED = "failed.txt"
 #: The limits of the `short_list`: its faults, and the lines, commands and seeds of each.
-MOST_FAULTS, MOST_LINES, MOST_COMMANDS, MOST_SEEDS = 5, 20, 3, 20
+MOST_FAULTS = 5
+MOST_LINES = 20
+MOST_COMMANDS = 3
+MOST_SEEDS = 20
 
 #: The parts of a message that differ between runs with one fault: actors, ids, numbers and units of time.
 _VARYING = re.compile(r"[\w.-]+/|\b[0-9a-f]{8,}\b|-?\d[\d.,]*( (s|min|h|d)\b)?")
@@ -34,44 +37,50 @@ class Fault:
 
 
 def faults_of(failed: Iterable[PlannedRun]) -> list[Fault]:
-    """Group runs by their messages and the lines of the application. The most frequent fault is first."""
+    """Group failed runs that have the same error at the same lines of code. The largest group is first."""
     found: dict[object, Fault] = {}
     for run in failed:
-        error = _error(run.folder)
+        error = _read_error(run.folder)
         kind = _VARYING.sub("#", error.partition("\n")[0]), frozenset(_PLACE.findall(error))
         found.setdefault(kind, Fault(error)).runs.append(run)
     return sorted(found.values(), key=lambda fault: -len(fault.runs))
 
 
 def complete_list(faults: Sequence[Fault]) -> str:
-    """Return each error, with a command for each of its runs."""
+    """Return a text with each error, and with the command that repeats each of its runs."""
     return "\n".join(
-        _section(each, each.error.splitlines(), list(map(_command, each.runs))) for each in faults
+        _format_fault(each, each.error.splitlines(), list(map(_repeat_command, each.runs))) for each in faults
     )
 
 
 def short_list(faults: Sequence[Fault]) -> str:
-    """Work like `complete_list`, but shorten what is too long for a terminal."""
+    """Return a text for the terminal with the most frequent errors, and a few commands to repeat each."""
     sections = []
     for fault in faults[:MOST_FAULTS]:
-        commands = list(map(_command, fault.runs[:MOST_COMMANDS]))
-        if others := fault.runs[MOST_COMMANDS:]:
+        commands = list(map(_repeat_command, fault.runs[:MOST_COMMANDS]))
+        others = fault.runs[MOST_COMMANDS:]
+        if others:
             seeds = list(
                 dict.fromkeys(str(Run.read(each.folder).seed) for each in others if holds_run(each.folder))
             )
-            named = f", with the seeds {', '.join(_first(seeds, MOST_SEEDS))}" if seeds else ""
+            named = f", with the seeds {', '.join(_truncate(seeds, MOST_SEEDS))}" if seeds else ""
             commands.append(f"and {len(others)} more{named}")
-        sections.append(_section(fault, _first(fault.error.splitlines(), MOST_LINES), commands))
-    if rare := faults[MOST_FAULTS:]:
+        sections.append(_format_fault(fault, _truncate(fault.error.splitlines(), MOST_LINES), commands))
+    rare = faults[MOST_FAULTS:]
+    if rare:
         sections.append(f"and {counted(len(rare), 'other error')}\n")
     return "\n".join(sections)
 
 
-def _first(items: list[str], most: int) -> list[str]:
-    return items if len(items) <= most else [*items[:most], "..."]
+def _truncate(items: list[str], most: int) -> list[str]:
+    """Return at most `most` items, followed by "..." if there are more."""
+    if len(items) <= most:
+        return items
+    return [*items[:most], "..."]
 
 
-def _section(fault: Fault, error: Sequence[str], commands: Sequence[str]) -> str:
+def _format_fault(fault: Fault, error: Sequence[str], commands: Sequence[str]) -> str:
+    """Return the paragraph about one fault: its number of runs, its error lines, and the commands."""
     lines = [
         f"{counted(len(fault.runs), 'run')} failed like {fault.runs[0].folder.name}:",
         *(f"    {line}" for line in error),
@@ -81,13 +90,15 @@ def _section(fault: Fault, error: Sequence[str], commands: Sequence[str]) -> str
     return "".join(f"{printable(line)}\n" for line in lines)
 
 
-def _command(run: PlannedRun) -> str:
+def _repeat_command(run: PlannedRun) -> str:
+    """Return the shell command that repeats a run."""
     return shlex.join(["roleml", "simulate", str(run.folder / CONFIG)])
 
 
-def _error(folder: Path) -> str:
+def _read_error(folder: Path) -> str:
     """Return the saved reason of a failure. A run that could not begin or was killed has only its output."""
-    run = Run.read(folder) if holds_run(folder) else None
-    if run is not None and run.state == "failed" and run.reason:
-        return run.reason
+    if holds_run(folder):
+        run = Run.read(folder)
+        if run.state == "failed" and run.reason:
+            return run.reason
     return "\n".join(reason(folder / LOG)) or "its process has ended without any output"

@@ -48,7 +48,9 @@ _FILE = Record("sweep_file", "the file of a sweep", {"sweep": Field(SWEEP, "the 
 def find_config(name: str) -> Path:
     """Return the path of a file, or the folder of a run by its name, its id, or `last`."""
     with suppress(CommandError):  # reading the path reports that it does not exist
-        return Path(name) if name.endswith((".yaml", ".yml")) else find_folder(name)
+        if name.endswith((".yaml", ".yml")):
+            return Path(name)
+        return find_folder(name)
     return Path(name)
 
 
@@ -70,7 +72,8 @@ def read_sweep(path: Path) -> SweepOptions:
         problems.raise_if_any()
         options = SweepOptions(**without_empty(content["sweep"] or {}))
         for name, values in options.settings.items():
-            if text := _problem(values, random=options.trials is not None):
+            text = _error_in_values(values, random=options.trials is not None)
+            if text:
                 problems.add(("sweep", "settings", name), text)
         problems.raise_if_any()
     except ConfigError as error:
@@ -81,9 +84,12 @@ def read_sweep(path: Path) -> SweepOptions:
     return replace(options, config=str(path.parent / options.config), settings=listed)
 
 
-def _problem(values: Any, *, random: bool) -> str | None:
+def _error_in_values(values: Any, *, random: bool) -> str | None:
+    """Return the error message for a setting's list or range, or None. A range needs a `random` search."""
     if not isinstance(values, Mapping):
-        return "the list is empty; write at least one value" if values == [] else None
+        if values == []:
+            return "the list is empty; write at least one value"
+        return None
     bounds = [values.get("low"), values.get("high")]
     if not values.keys() <= {"low", "high", "log"} or not all(type(each) in (int, float) for each in bounds):
         return "expected a list of values, or a range such as {low: 0.01, high: 1, log: true}"
@@ -91,4 +97,6 @@ def _problem(values: Any, *, random: bool) -> str | None:
         return "'low' must be below 'high'"
     if values.get("log") and values["low"] <= 0:
         return "with 'log', 'low' must be above 0"
-    return None if random else "a range needs a random search; add its number of runs, as in 'trials: 20'"
+    if random:
+        return None
+    return "a range needs a random search; add its number of runs, as in 'trials: 20'"

@@ -58,11 +58,12 @@ class PlannedRun:
 
     @property
     def label(self) -> str:
-        """A text that the runs of one combination have in common."""
+        """The run's settings as JSON. Runs that differ only in their seed have the same label."""
         return canonical_json(self.settings)
 
     @property
     def ended_early(self) -> bool:
+        """True if the sweep has stopped this run because it was worse than the others."""
         return holds_run(self.folder) and "ended_early" in Run.read(self.folder).details
 
     def mark_ended_early(self, reason: str) -> None:
@@ -72,7 +73,10 @@ class PlannedRun:
         run.end("interrupted", reason)
 
     def save_options(self) -> None:
-        """Add the options and the position to a complete run. Its process knows only the configuration."""
+        """Store the training options and the position in the sweep in a complete run's `run.json`.
+
+        The run's own process cannot do that, since it knows only the expanded configuration.
+        """
         run = Run.read(self.folder)
         known: dict[str, Any] = {IN_SWEEP: self.position}
         if self.options is not None:
@@ -83,6 +87,7 @@ class PlannedRun:
 
     @property
     def done(self) -> bool:
+        """True if the folder has a complete run."""
         return (self.folder / OUTCOME).exists() and Run.read(self.folder).state == "complete"
 
     @property
@@ -102,7 +107,7 @@ class PlannedRun:
         """Raise CommandError if the folder has the results of another configuration, or of other data."""
         if not (self.done or self.ended_early):
             return
-        changed = _changes(self.folder, self.config)
+        changed = _changed_settings(self.folder, self.config)
         saved = (Run.read(self.folder).settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
@@ -120,7 +125,10 @@ class PlannedRun:
 
 
 def continuing(experiment: Experiment, folder: Path) -> Experiment:
-    """Return an experiment that understands its data as the complete runs in the folder of its sweep did."""
+    """Return the experiment with an older release's guesses about the data, if that began the sweep.
+
+    New runs in the sweep's `folder` are then comparable with its complete ones.
+    """
     for outcome in sorted(folder.glob(f"*seed=*/{OUTCOME}")):
         own = outcome.parent
         is_in_sweep = (own / RUN).exists() and not _REPLACED.search(own.name)
@@ -130,22 +138,28 @@ def continuing(experiment: Experiment, folder: Path) -> Experiment:
 
 
 def incomparable(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
-    """Return the complete runs whose loss has another unit than that of the others, and no conversion."""
+    """Return the complete runs of an older release whose loss cannot be converted to the others' unit."""
     earlier = [each for each in runs if each.done and LossUnit(Run.read(each.folder)).factor is None]
-    return earlier if len(earlier) < len(runs) else []
+    if len(earlier) < len(runs):
+        return earlier
+    return []
 
 
 def number_of_runs(values: Mapping[str, Any], seeds: int, trials: int | None) -> int:
     """Return the largest number of runs that a sweep can have, without planning them."""
     has_range = any(isinstance(each, Mapping) for each in values.values())
-    points = math.inf if has_range and trials else math.prod(map(len, values.values()))
-    return seeds * int(min(points, trials or points))
+    if has_range and trials:
+        return seeds * trials
+    points = math.prod(map(len, values.values()))
+    return seeds * min(points, trials or points)
 
 
 def planned(
     experiment: Experiment, values: Mapping[str, Any], seeds: int, folder: Path, trials: int | None = None
 ) -> list[PlannedRun]:
-    """Return all runs, with those of one seed together, so that early results cover all values.
+    """Plan a run for each combination of `values` and each seed, in subfolders of `folder`.
+
+    All combinations of one seed come first, so that early results cover all values.
 
     With `trials`, this many combinations are drawn at random, and values may be ranges.
 
@@ -163,7 +177,7 @@ def planned(
         combinations = random_combinations(values, count // seeds, experiment.seed)
     different = {canonical_json(each): each for each in combinations}.values()
     experiments = [(each, require_valid(experiment.changed(settings=each))) for each in different]
-    _refuse_equal(experiments)
+    _refuse_equal_configs(experiments)
     runs = []
     # earlier versions had other names for some folders
     undescribed = [each.parent for each in sorted(folder.glob(f"*seed=*/{OUTCOME}"))]
@@ -171,18 +185,20 @@ def planned(
     for number in range(seeds):
         for position, (chosen, first) in enumerate(experiments):
             changed = first.reseeded(number).portable()
-            own = folder / _folder_name(chosen, f"random{number + 1}" if changed.seed == -1 else changed.seed)
-            config = _written_to_run(changed.config)
+            seed_label = f"random{number + 1}" if changed.seed == -1 else changed.seed
+            own = folder / _folder_name(chosen, seed_label)
+            config = _with_outputs_in_run_folder(changed.config)
             if not holds_run(own):
-                own = next((each for each in undescribed if not _changes(each, config)), own)
+                own = next((each for each in undescribed if not _changed_settings(each, config)), own)
             runs.append(PlannedRun(own, config, chosen, short_options(first.short), position))
     return runs
 
 
-def _changes(folder: Path, config: Mapping[str, Any]) -> list[str]:
-    """Return the settings in which the run in a folder differs from a configuration, with its values."""
+def _changed_settings(folder: Path, config: Mapping[str, Any]) -> list[str]:
+    """Return a text like "lr was 0.1" for each setting in which the run in `folder` differs from `config`."""
     with reading(folder / CONFIG):
-        before, now = relevant_settings(load_yaml(folder / CONFIG)), relevant_settings(config)
+        before = relevant_settings(load_yaml(folder / CONFIG))
+        now = relevant_settings(config)
     before = with_moved_paths(before, now, [folder, Path.cwd()], has_checksum=(folder / RUN).exists())
     if not (folder / RUN).exists():  # earlier versions added no seed to the other parts of a dataset
         written = {each.path for each in settings(before)}
@@ -201,16 +217,17 @@ def columns_of(runs: Sequence[PlannedRun]) -> dict[Path, dict[str, str]]:
     return {run.folder: {name: texts[name][i] for name in names} for i, run in enumerate(runs)}
 
 
-def _refuse_equal(experiments: Sequence[tuple[Mapping[str, Any], Experiment]]) -> None:
+def _refuse_equal_configs(experiments: Sequence[tuple[Mapping[str, Any], Experiment]]) -> None:
     """Raise SettingError if two combinations give the same configuration: their labels would be untrue."""
     seen: dict[str, Mapping[str, Any]] = {}
     for chosen, experiment in experiments:
         first = seen.setdefault(canonical_json([experiment.config, experiment.short]), chosen)
-        if lost := [name for name in chosen if canonical_json(chosen[name]) != canonical_json(first[name])]:
+        lost = [name for name in chosen if canonical_json(chosen[name]) != canonical_json(first[name])]
+        if lost:
             raise SettingError(f"{lost[0]!r} has no effect, because a later setting replaces it; remove one")
 
 
-def _written_to_run(config: Any) -> Any:
+def _with_outputs_in_run_folder(config: Any) -> Any:
     """Return a configuration whose actors write their files to the folder of their run."""
     for each in settings(config):
         *around, key = each.path
@@ -224,7 +241,7 @@ def _written_to_run(config: Any) -> Any:
 
 
 def _folder_name(chosen: Mapping[str, Any], seed: int | str) -> str:
-    """Return a readable name. It ends with a hash if other settings could have the same text."""
+    """Return a run's folder name, like "lr=0.1,seed=0". A hash is added if the text could be ambiguous."""
     text = ",".join([*(f"{name}={format_setting(value)}" for name, value in chosen.items()), f"seed={seed}"])
     if file_name(text) == text and all(
         isinstance(each, int | float) or (isinstance(each, str) and _WORD.fullmatch(each))

@@ -49,12 +49,13 @@ def carried_out(
     early: EarlyEnd | None = None,
     launcher: Sequence[str] = (),
 ) -> Generator[tuple[PlannedRun, int]]:
-    """Carry out runs, `jobs` at a time, and yield each one when it has ended, with its exit code.
+    """Execute runs in processes, `jobs` at a time. Yield each run with its exit code when it has ended.
 
     When the iterator is closed, the other runs are stopped. Runs that `early` ends or skips have the code 0.
     `launcher` is put before the command of each run. It must wait for the run, and cancel it on SIGTERM.
     """
-    waiting, children = list(runs), Children()
+    waiting = list(runs)
+    children = Children()
     running: dict[Child, PlannedRun] = {}
     verdicts: dict[Child, str] = {}
     #: the processes below each launcher that was told to stop; a shell script would leave them running
@@ -62,34 +63,28 @@ def carried_out(
     try:
         while waiting or running:
             ready = (each for each in waiting if not (early and early.waits(each, [*running.values()])))
-            if len(running) < jobs and (run := next(ready, None)):
+            run = next(ready, None) if len(running) < jobs else None
+            if run is not None:
                 waiting.remove(run)
                 if early and early.skips(run):
                     yield run, 0
                 else:
                     with signals.postponed():
-                        running[_start(children, run, launcher, jobs)] = run
+                        running[_start_run(children, run, launcher, jobs)] = run
                 continue
             children.wait_for(lambda: any(each.exit_code is not None for each in running), JUDGE_S)
             for child, run in list(running.items()):
                 if child.exit_code is not None:
                     del running[child]
                     end_processes(launched.pop(child, ()), STOP_TIMEOUT_S)
-                    code = 0 if child in verdicts else child.exit_code
-                    if launcher and child not in verdicts:
-                        code = _exit_code_of_launched(run, code)
-                    if run.done:
-                        run.save_options()
-                    if early and run.done:
-                        early.add_complete(run)
-                    elif child in verdicts:
-                        run.mark_ended_early(verdicts[child])
-                    yield run, code
-                elif early and child not in verdicts and (verdict := early.verdict(run)):
-                    verdicts[child] = verdict
-                    if launcher:
-                        launched[child] = descendants([child.pid])
-                    child.send_signal(signal.SIGTERM)
+                    yield run, _finish_run(run, child.exit_code, verdicts.get(child), early, launcher)
+                elif early and child not in verdicts:
+                    verdict = early.verdict(run)
+                    if verdict:
+                        verdicts[child] = verdict
+                        if launcher:
+                            launched[child] = descendants([child.pid])
+                        child.send_signal(signal.SIGTERM)
     finally:
         remaining = descendants([child.pid for child in children.running if launcher])
         try:
@@ -98,8 +93,28 @@ def carried_out(
             end_processes(remaining.union(*launched.values()), STOP_TIMEOUT_S)
 
 
+def _finish_run(
+    run: PlannedRun, exit_code: int, verdict: str | None, early: EarlyEnd | None, launcher: Sequence[str]
+) -> int:
+    """Update the folder of a run whose process has ended, and return the exit code to report for it.
+
+    `verdict` is the reason why the sweep has stopped the run, if it has.
+    """
+    if verdict is not None:
+        exit_code = 0
+    elif launcher:
+        exit_code = _exit_code_of_launched(run, exit_code)
+    if run.done:
+        run.save_options()
+    if early and run.done:
+        early.add_complete(run)
+    elif verdict is not None:
+        run.mark_ended_early(verdict)
+    return exit_code
+
+
 def reason(log: Path) -> list[str]:
-    """Return the error that a run has printed, or else its last lines."""
+    """Return the lines of a failed run's log that have its error message, or else the last lines."""
     lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
     begin = next(
         (i for i, line in enumerate(lines) if line.startswith("roleml simulate: error:")), -LAST_LINES
@@ -131,7 +146,7 @@ def _wait_for_result(run: PlannedRun) -> bool:
     return True
 
 
-def _start(children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int) -> Child:
+def _start_run(children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int) -> Child:
     """Create the folder of a run, and start `roleml simulate` for it, as one of `jobs` runs at a time."""
     run.prepare()
     folder = run.folder

@@ -28,20 +28,23 @@ def best_of(comparison: Comparison, wanted: str | None) -> str | None:
     first = comparison.groups[0].runs[0]
     if len(comparison.groups) < 2 or (wanted or first.ranking_metric()) is None:
         return None
-    metric, mode = _goal(first, wanted)
+    metric, mode = _ranking_metric_and_mode(first, wanted)
     means = [(Value.of([run.result(metric) for run in each.runs]).mean, each) for each in comparison.groups]
     ranked = [each for each in means if math.isfinite(each[0])]
     if not ranked:
         return None
-    mean, group = (min if mode == "min" else max)(ranked, key=lambda each: each[0])
+    choose_best = min if mode == "min" else max
+    mean, group = choose_best(ranked, key=lambda each: each[0])
     line = f"best by {metric} ({mean:.4g}): " + " ".join(
         f"{name}={value}" for name, value in group.settings.items()
     )
-    return line if is_validation(metric) else f"{line}; without validation data, this value is optimistic"
+    if is_validation(metric):
+        return line
+    return f"{line}; without validation data, this value is optimistic"
 
 
 class EarlyEnd:
-    """The judge of the first run of each combination.
+    """The early stopping of a sweep. It judges each combination of settings by the run of its first seed.
 
     Runs with further seeds are skipped if that run has ended early. They never end early themselves, since a
     mean of the lucky seeds would mislead.
@@ -56,24 +59,24 @@ class EarlyEnd:
         self._records: dict[Path, tuple[RecordReader, Curves]] = {}
 
     def skips(self, run: PlannedRun) -> bool:
-        """Tell whether the first run of this combination has ended early."""
+        """Return True if `run` is not needed, because its settings were stopped early with the first seed."""
         return self._first[run.label] is not run and self._first[run.label].ended_early
 
     def waits(self, run: PlannedRun, running: Sequence[PlannedRun]) -> bool:
-        """Tell whether the first run of this combination is still being judged."""
+        """Return True if `run` must not start yet, as the first seed of its settings is still running."""
         return self._first[run.label] in running
 
     def add_complete(self, run: PlannedRun) -> None:
-        """Compare later runs with this one. Raises CommandError if it does not have the metric."""
+        """Add a finished run to those that others must beat. Raises CommandError if it lacks the metric."""
         if self._first[run.label] is run:
             recorded = read_run(run.folder)
             if self._rule is None:
-                self._metric, mode = _goal(recorded, self._metric)
+                self._metric, mode = _ranking_metric_and_mode(recorded, self._metric)
                 self._rule = MedianRule(self._after, mode)
             self._rule.add_complete(run.folder, recorded.logged(self._metric or ""))
 
     def verdict(self, run: PlannedRun) -> str | None:
-        """Return why a run should end now, or None."""
+        """Read a running run's new metrics. Return the reason to stop it early, or None."""
         if self._rule is None or self._first[run.label] is not run or not (run.folder / RECORD).exists():
             return None
         reader, curves = self._records.setdefault(run.folder, (RecordReader(run.folder / RECORD), Curves()))
@@ -85,12 +88,14 @@ class EarlyEnd:
         return f"ended early: {self._metric} was worse than the median in round {max(curve):.0f}"
 
 
-def _goal(run: RecordedRun, wanted: str | None) -> tuple[str, Mode]:
+def _ranking_metric_and_mode(run: RecordedRun, wanted: str | None) -> tuple[str, Mode]:
+    """Return the metric that ranks runs, and "min" or "max". `wanted` may be a text like "cost:min"."""
     name, mode = split_mode_suffix(wanted) if wanted else (None, None)
     metric = run.ranking_metric(name)
     if metric is None:
         hint = did_you_mean(name or "", run.curves, list_all_up_to=20)
         raise CommandError(f"the sweep needs a 'metric' that its runs have, to rank them{hint}")
-    if (mode := mode or run.mode_of(metric)) is None:
+    mode = mode or run.mode_of(metric)
+    if mode is None:
         raise CommandError(f"it is not known whether a low {metric} is good; write {name}:min or {name}:max")
     return metric, mode

@@ -29,31 +29,35 @@ def require_optuna() -> Any:
 
 
 def random_combinations(settings: Mapping[str, Any], number: int, seed: int) -> list[dict[str, Any]]:
-    """Return up to `number` different combinations. With a larger number, the first ones stay the same."""
+    """Draw up to `number` different combinations of settings. A larger number keeps the first ones."""
     optuna = require_optuna()
     study = optuna.create_study(sampler=optuna.samplers.RandomSampler(seed % 2**32))
     found: dict[str, dict[str, Any]] = {}
     for _ in range(number * _MOST_DRAWS):
         trial = study.ask()
-        drawn = {name: _draw(trial, name, values) for name, values in settings.items()}
+        drawn = {name: _draw_value(trial, name, values) for name, values in settings.items()}
         found[canonical_json(drawn)] = drawn
         if len(found) == number:
             break
     return list(found.values())
 
 
-def _draw(trial: Any, name: str, values: Mapping[str, Any] | Sequence[Any]) -> Any:
+def _draw_value(trial: Any, name: str, values: Mapping[str, Any] | Sequence[Any]) -> Any:
+    """Draw one setting's value with an Optuna trial, from a list or from a range `{low, high, log}`."""
     if not isinstance(values, Mapping):
         return values[trial.suggest_int(name, 0, len(values) - 1)]
-    low, high, log = values["low"], values["high"], bool(values.get("log"))
+    low = values["low"]
+    high = values["high"]
+    log = bool(values.get("log"))
     if isinstance(low, int) and isinstance(high, int):
         return trial.suggest_int(name, low, high, log=log)
     exact = trial.suggest_float(name, low, high, log=log)
     # few digits, so that people can type the value
-    short = (float(f"{exact:.{digits}g}") for digits in range(3, 18))
-    return next(
-        (each for each in short if low <= each <= high and abs(each - exact) < (high - low) / 1000), exact
-    )
+    for digits in range(3, 18):
+        rounded = float(f"{exact:.{digits}g}")
+        if low <= rounded <= high and abs(rounded - exact) < (high - low) / 1000:
+            return rounded
+    return exact
 
 
 class MedianRule:
@@ -71,13 +75,14 @@ class MedianRule:
 
     def add_complete(self, run: Path, curve: Mapping[float, float]) -> None:
         """Add a complete run to those that others are compared with."""
-        self._study.tell(self._report(run, curve), 0.0)  # the rule reads only the curve
+        self._study.tell(self._update_trial(run, curve), 0.0)  # the rule reads only the curve
 
     def is_bad(self, run: Path, curve: Mapping[float, float]) -> bool:
         """Tell whether a run with this curve should end now."""
-        return bool(self._report(run, curve).should_prune())
+        return bool(self._update_trial(run, curve).should_prune())
 
-    def _report(self, run: Path, curve: Mapping[float, float]) -> Any:
+    def _update_trial(self, run: Path, curve: Mapping[float, float]) -> Any:
+        """Report the new points of a run's curve to its Optuna trial, and return the trial."""
         if run not in self._trials:
             self._trials[run] = self._study.ask(), set()
         trial, reported = self._trials[run]

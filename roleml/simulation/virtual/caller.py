@@ -57,7 +57,7 @@ def require_clock(experiment: Experiment, broker: str | None = None) -> None:
     if experiment.clock != "virtual":
         return
     require_posix("the virtual clock")
-    obstacle = _obstacle(experiment, broker)
+    obstacle = _real_time_feature(experiment, broker)
     if obstacle:
         raise CommandError(f"{obstacle} real time, and the run has the virtual clock; remove one of the two")
     if not all(map(importlib.util.find_spec, ("gevent", "cloudpickle"))):
@@ -65,18 +65,18 @@ def require_clock(experiment: Experiment, broker: str | None = None) -> None:
 
 
 def suggestion(experiment: Experiment, broker: str | None = None) -> str:
-    """Return a sentence for a run whose devices would not need real time, or else an empty string."""
+    """Return the advice to use the virtual clock if it would skip this run's delays, or else ""."""
     devices = [keys_of(each) for each in experiment.devices.values()]
     is_declared = all("speed" not in each or "seconds_per_sample" in each for each in devices)
     in_one_process = experiment.workers + experiment.remote_workers == 1
-    fits = is_declared and in_one_process and not _obstacle(experiment, broker)
+    fits = is_declared and in_one_process and not _real_time_feature(experiment, broker)
     if experiment.clock == "real" and any(devices) and fits:
         return "the delays of the devices take real time; 'clock: virtual' or --clock virtual skips them"
     return ""
 
 
-def _obstacle(experiment: Experiment, broker: str | None) -> str:
-    """Name the part of a run that is outside of its process, with the verb `need`."""
+def _real_time_feature(experiment: Experiment, broker: str | None) -> str:
+    """Return the start of a sentence about a feature that needs real time, as in "RabbitMQ needs", or ""."""
     if broker and not broker.startswith("embedded:"):
         return "RabbitMQ needs"
     if value_at(experiment.short, FEDERATED, "script"):
@@ -90,26 +90,31 @@ def _obstacle(experiment: Experiment, broker: str | None) -> str:
 def run_virtually(
     experiment: Experiment, record: Path | None, *, on_progress: OnProgress | None, keep_metrics: bool
 ) -> Outcome:
-    """Run the actors of an experiment in a new process. Raises the errors of `session.run`."""
+    """Run the actors of an experiment in a new process. Raises the errors of `simulation.run`."""
     from roleml.simulation.virtual.copies import Copies  # it needs the extra
 
     copies = Copies()
     with importing_from(experiment.sources), Interruptions() as interruptions, ExitStack() as stack:
         resumes = StartingPoint(experiment, record).resumes
         setup = Setup(
-            _portable(experiment), record, bool(on_progress), keep_metrics, resumes, told_warnings()
+            _with_objects_of_main(experiment),
+            record,
+            bool(on_progress),
+            keep_metrics,
+            resumes,
+            told_warnings(),
         )
-        pickled = _pickled(setup, copies)
+        pickled = _pickle_setup(setup, copies)
         process = PythonChild("the run")
         stack.callback(process.stop, STOP_AFTER_FAILURE_S)
-        process.spawn(_COMMAND, _environment())
+        process.spawn(_COMMAND, _child_environment())
         (connection,) = process.sockets
         control = ObjectSocket(connection)
         stack.callback(control.close)  # first, so that the process does not wait to send its news
         stack.callback(interruptions.hold)
         try:
             control.send((experiment.sources, pickled))
-            news, value = _follow(control, connection, _Display(on_progress))
+            news, value = _serve_until_result(control, connection, _Display(on_progress))
         except (EOFError, ConnectionError):
             text = f"the process with the virtual clock {describe_exit(process.wait() or 0)}"
             raise WorkerEndedError(f"{text}; its last output may tell why") from None
@@ -121,8 +126,10 @@ def run_virtually(
     return result
 
 
-def _follow(control: ObjectSocket, connected: socket.socket, display: _Display) -> tuple[News, Any]:
-    """Serve the process until its last message, and return that."""
+def _serve_until_result(
+    control: ObjectSocket, connected: socket.socket, display: _Display
+) -> tuple[News, Any]:
+    """Show the child's progress and read its input for it. Return its final message: outcome or error."""
     with selectors.DefaultSelector() as selector:
         selector.register(connected, selectors.EVENT_READ)
         while True:
@@ -140,6 +147,7 @@ def _follow(control: ObjectSocket, connected: socket.socket, display: _Display) 
 
 
 def _read_line(prompt: str) -> str:
+    """Show a prompt, and return a line of the standard input with its line break, or "" at the end."""
     if in_notebook() or sys.stdin.isatty():
         with suppress(EOFError):
             return input(prompt) + "\n"
@@ -148,8 +156,8 @@ def _read_line(prompt: str) -> str:
     return sys.stdin.readline()
 
 
-def _portable(experiment: Experiment) -> Experiment:
-    """Return an experiment whose names of objects in a notebook or script carry these objects."""
+def _with_objects_of_main(experiment: Experiment) -> Experiment:
+    """Return an experiment in which each name like `__main__.Net` carries its object, for the child."""
     config = experiment.config
     for each in settings(config):
         if type(each.value) is str and each.value.startswith("__main__."):
@@ -157,7 +165,8 @@ def _portable(experiment: Experiment) -> Experiment:
     return experiment.with_config(config)
 
 
-def _pickled(setup: Setup, copies: Copies) -> bytes:
+def _pickle_setup(setup: Setup, copies: Copies) -> bytes:
+    """Pickle the setup for the child. Raises CommandError if one of its objects cannot be pickled."""
     try:
         return copies.pack(setup)
     except (pickle.PicklingError, TypeError, RuntimeError) as error:
@@ -167,7 +176,8 @@ def _pickled(setup: Setup, copies: Copies) -> bytes:
         ) from error
 
 
-def _environment() -> dict[str, str]:
+def _child_environment() -> dict[str, str]:
+    """Return the environment variables that make the child repeatable, and keep it off the network."""
     return {
         "HF_HUB_OFFLINE": "1",  # the checks have downloaded the model
         **os.environ,
@@ -176,7 +186,7 @@ def _environment() -> dict[str, str]:
 
 
 class _Display:
-    """Shows the progress with the real time. The time that the process has sent becomes the simulated one."""
+    """The display of the child's progress, with the elapsed and remaining time in real seconds."""
 
     def __init__(self, on_progress: OnProgress | None) -> None:
         self._on_progress = on_progress
@@ -186,13 +196,14 @@ class _Display:
         self._seen: list[tuple[float, float]] = []
 
     def show(self, progress: Progress | None = None) -> None:
+        """Show new progress, or without it the last one again with the current time."""
         if self._last is None:
             self._began_s = time.monotonic()
         self._last = progress or self._last
         if self._last is None or self._on_progress is None:
             return
         elapsed_s = time.monotonic() - self._began_s
-        left_s = self._left_s(self._last, elapsed_s)
+        left_s = self._estimate_seconds_left(self._last, elapsed_s)
         try:
             self._on_progress(replace(self._last, elapsed_s=elapsed_s, left_s=left_s))
         except Exception:  # as with the real clock, the run continues
@@ -200,10 +211,11 @@ class _Display:
             logger.exception("the progress is no longer shown")
 
     def hide(self) -> None:
-        """Let a display that is drawn in place make room for a debugger."""
+        """Erase the progress from the terminal, to make room for a prompt."""
         getattr(self._on_progress, "hide", lambda: None)()
 
-    def _left_s(self, progress: Progress, elapsed_s: float) -> float | None:
+    def _estimate_seconds_left(self, progress: Progress, elapsed_s: float) -> float | None:
+        """Extrapolate the remaining real time from the steps seen so far. Return None if it is unknown."""
         if progress.steps and (not self._seen or progress.done != self._seen[-1][1]):
             self._seen[1:] = [(elapsed_s, progress.done)]
         if progress.total is None or len(self._seen) < 2 or self._seen[1][1] <= self._seen[0][1]:

@@ -43,7 +43,7 @@ def serve(world: World, descriptor: str) -> None:
         sources, pickled = control.receive()
         with importing_from(sources):
             try:
-                outcome = _run(copies.unpack(pickled), world, supervisor, control)
+                outcome = _run_experiment(copies.unpack(pickled), world, supervisor, control)
                 news = News.OUTCOME, copies.pack_answer(outcome)
             except Halt as halt:
                 news = News.ERROR, pickle.dumps(halt.error)
@@ -55,20 +55,25 @@ def serve(world: World, descriptor: str) -> None:
     exit_at_once()
 
 
-def _run(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:
-    experiment, seed = setup.experiment, str(setup.experiment.seed)
-    # The checkpoints have ids of the earlier process, which this one must not draw again.
-    names = os.urandom(16).hex() if setup.resumes else seed
-    start_s = _last_time_s(setup.record) if setup.resumes else 0.0
+def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:
+    """Start the virtual clock, run all actors, and return the outcome. The progress is sent on `control`."""
+    experiment = setup.experiment
+    seed = str(setup.experiment.seed)
+    names = seed
+    start_s = 0.0
+    if setup.resumes:
+        names = os.urandom(16).hex()  # the checkpoints have ids of the earlier process, which must not recur
+        start_s = _last_time_s(setup.record)
     world.begin(start_s, seed, names=names, secrets=experiment.seeded_noise)
     supervisor.max_busy_s = experiment.max_busy_s
     refuse_outside()
 
     def show(progress: Progress) -> None:
+        """Send the progress to the caller's process, with the simulated time."""
         with suppress(OSError), _waiting_for_caller(world):  # the caller stops this process
             control.send((News.PROGRESS, replace(progress, simulated_s=world.loop.now())))
 
-    record = _Record(setup.record, show if setup.shows_progress else None, supervisor)
+    record = _RealTimeRecord(setup.record, show if setup.shows_progress else None, supervisor)
     if experiment.seeded_noise:
         record.tracker.warn(NO_PRIVACY)
         print(f"warning: {NO_PRIVACY}", file=sys.stderr)  # noqa: T201  # no level of the log may hide it
@@ -85,8 +90,8 @@ def _last_time_s(folder: Path | None) -> float:
     return max((each.time - VIRTUAL_EPOCH_S for each in RecordReader(folder / RECORD).new()), default=0.0)
 
 
-class _Record(Record):
-    """A record that watches the run in real time, between the turns. That has no effect on their order."""
+class _RealTimeRecord(Record):
+    """A record that updates reports and progress in real time, without changing the order of threads."""
 
     def __init__(
         self, folder: Path | None, show: Callable[[Progress], None] | None, supervisor: Supervisor
@@ -96,6 +101,8 @@ class _Record(Record):
         self.began_s = supervisor.world.real_s()
 
     def _begin_watching(self, actors: int, survey: Callable[[], object], look: Callable[[], object]) -> None:
+        """Let the supervisor update the reports and the progress regularly, in place of a thread."""
+
         def show() -> None:
             look()
             self.show()
@@ -107,6 +114,7 @@ class _Record(Record):
             self._supervisor.repeat(show, SHOW_S)
 
     def stop_watching(self) -> None:
+        """End the regular updates of reports and progress."""
         self._supervisor.stop_repeating()
 
 
@@ -124,6 +132,7 @@ def _use_terminal_of_caller(control: ObjectSocket, world: World) -> None:
     """Read the standard input from the caller, for debuggers and for typed commands. The clock waits."""
 
     def read(prompt: str) -> str:
+        """Ask the caller's process for a line of its standard input."""
         sys.stdout.flush()
         with _waiting_for_caller(world):
             control.send((News.READS, prompt))
@@ -134,11 +143,14 @@ def _use_terminal_of_caller(control: ObjectSocket, world: World) -> None:
             return read("")
 
     def ask(prompt: object = "") -> str:
-        if not (line := read(str(prompt))):
+        """Replace `input`: return a line from the caller's terminal, or raise EOFError."""
+        line = read(str(prompt))
+        if not line:
             raise EOFError
         return line.removesuffix("\n")
 
     streams: Any = sys.stdout, sys.stderr
     for stream in streams:
         stream.reconfigure(line_buffering=True)
-    vars(sys)["stdin"], vars(builtins)["input"] = Input(), ask
+    vars(sys)["stdin"] = Input()
+    vars(builtins)["input"] = ask

@@ -30,15 +30,20 @@ _KINDS = {"Queue": "a queue", "Event": "an event", "Semaphore": "a semaphore", "
 
 
 class _Stack(NamedTuple):
+    """The call stack of a thread."""
+
     #: the innermost one is last
     frames: list[FrameType]
 
     @staticmethod
     def of(frame: FrameType | None) -> _Stack:
-        return _Stack([] if frame is None else [each for each, _ in traceback.walk_stack(frame)][::-1])
+        """Return the stack that ends in `frame`. For None, it is empty."""
+        if frame is None:
+            return _Stack([])
+        return _Stack([each for each, _ in traceback.walk_stack(frame)][::-1])
 
-    def held(self, kind: type[T], name: str = "self") -> Iterator[tuple[T, FrameType]]:
-        """Yield the values of a variable that have a type, from the outermost frame on."""
+    def locals_of_type(self, kind: type[T], name: str = "self") -> Iterator[tuple[T, FrameType]]:
+        """Yield `(value, frame)` for each frame whose variable `name` is a `kind`, outermost first."""
         for frame in self.frames:
             value: Any = frame.f_locals.get(name)
             if issubclass(type(value), kind):
@@ -46,20 +51,21 @@ class _Stack(NamedTuple):
 
     @property
     def role(self) -> Role | None:
-        return next((role for role, _ in self.held(Role)), None)
+        """The outermost role that has a method on this stack, or None."""
+        return next((role for role, _ in self.locals_of_type(Role)), None)
 
     @property
     def who(self) -> str:
         """The handler or method of a role that has begun this stack, or an empty string."""
-        for request, _ in self.held(Request, "request"):
+        for request, _ in self.locals_of_type(Request, "request"):
             return f"{'/'.join(request.target)}.{request.channel}"
-        for role, frame in self.held(Role):
+        for role, frame in self.locals_of_type(Role):
             return f"{role.id}.{frame.f_code.co_name}()"
         return ""
 
 
 def describe_turn(frame: FrameType | None) -> list[str]:
-    """Return who runs in a frame, or here, followed by its lines of the application."""
+    """Return the name of the handler that runs in `frame` or here, and the user's lines in its stack."""
     stack = _Stack.of(frame or sys._getframe())
     return [stack.who or "a thread", *own_frames_of(stack.frames)]
 
@@ -72,47 +78,61 @@ def describe_waits(hosts: Hosts | None) -> list[str]:
     for stack in stacks:
         lines = [f"  {line}" for line in own_frames_of(stack.frames)]
         if lines or stack.who:
-            waits.setdefault((_awaited(stack, hosts), *lines), []).append(stack.who or "a thread")
+            waits.setdefault((_describe_awaited(stack, hosts), *lines), []).append(stack.who or "a thread")
     found = sorted((not lines, sorted(who), what, lines) for (what, *lines), who in waits.items())
-    described = [
-        line
-        for _, who, what, lines in found[:MOST_WAITS]
-        for line in (f"{some_of(who)} {'wait' if who[1:] else 'waits'} for {what}", *lines)
-    ]
+    described = []
+    for _, waiters, awaited, lines in found[:MOST_WAITS]:
+        verb = "wait" if len(waiters) > 1 else "waits"
+        described += [f"{some_of(waiters)} {verb} for {awaited}", *lines]
     if len(found) > MOST_WAITS:
         described.append(f"and {len(found) - MOST_WAITS} other waits")
-    return [*described, *_absent(hosts)]
+    return [*described, *_describe_absent_actors(hosts)]
 
 
 def _is_thread(value: object) -> bool:
+    """Return True for a greenlet, which takes the place of a thread under the virtual clock."""
     return issubclass(type(value), greenlet)  # `isinstance` would run the code of proxies
 
 
-def _awaited(stack: _Stack, hosts: Hosts | None) -> str:
-    for lock, _ in stack.held(HeldLock):
+def _describe_awaited(stack: _Stack, hosts: Hosts | None) -> str:
+    """Return a phrase for the thing that a thread waits for, such as "a queue" or a pending call."""
+    for lock, _ in stack.locals_of_type(HeldLock):
         holder = _Stack.of((lock.holder and lock.holder.gr_frame) or None)
         if holder.frames == stack.frames:
             return "a lock that it holds itself"
-        return f"a lock that {holder.who} holds" if holder.who else "a lock that was not released"
-    if pending := [each for each, _ in stack.held(Pending)]:
+        if holder.who:
+            return f"a lock that {holder.who} holds"
+        return "a lock that was not released"
+    pending = [each for each, _ in stack.locals_of_type(Pending)]
+    if pending:
         return str(pending[-1])
     if any(frame.f_code.co_name == "sleep" for frame in stack.frames[-3:]):
         return "the end of a sleep"
-    if calls := _open_calls(stack.role, hosts):
+    calls = _pending_call_targets(stack.role, hosts)
+    if calls:
         return some_of(calls)
-    waiters = [type(each).__name__ for each, frame in stack.held(object) if frame in stack.frames[-6:]]
+    waiters = [
+        type(each).__name__ for each, frame in stack.locals_of_type(object) if frame in stack.frames[-6:]
+    ]
     return next((text for name in waiters for kind, text in _KINDS.items() if kind in name), "news")
 
 
-def _open_calls(role: Role | None, hosts: Hosts | None) -> list[str]:
-    if role is None or hosts is None or (process := hosts.here.processes.get(role.id.actor_name)) is None:
+def _pending_call_targets(role: Role | None, hosts: Hosts | None) -> list[str]:
+    """Return the targets of the calls that a role has made, and that have no reply yet."""
+    if role is None or hosts is None:
+        return []
+    process = hosts.here.processes.get(role.id.actor_name)
+    if process is None:
         return []
     pending = process.report().get("waiting_for", ())
     return sorted(each["target"] for each in pending if each["role"] == role.name)
 
 
-def _absent(hosts: Hosts | None) -> Iterator[str]:
-    devices = {} if hosts is None else {name: each.device for name, each in hosts.here.processes.items()}
+def _describe_absent_actors(hosts: Hosts | None) -> Iterator[str]:
+    """Yield a line about the actors that stay offline forever, and one about those that never restart."""
+    if hosts is None:
+        return
+    devices = {name: each.device for name, each in hosts.here.processes.items()}
     for state, times in (("offline", "online"), ("crashed", "running")):
         gone = [
             name

@@ -51,11 +51,15 @@ class Answer:
         self._outcome: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
 
     def put(self, value: Any, error: BaseException | None) -> None:
+        """Complete the call with its value, or with an `error` that :meth:`get` raises."""
         self._outcome.put((value, error))
 
     def get(self, timeout_s: float | None = None) -> Any:
         """Wait for the value, and return it. Raises the error of the call, or `queue.Empty` if it is late."""
-        value, error = take(self._outcome) if timeout_s is None else self._outcome.get(timeout=timeout_s)
+        if timeout_s is None:
+            value, error = take(self._outcome)
+        else:
+            value, error = self._outcome.get(timeout=timeout_s)
         if error is not None:
             raise error
         return value
@@ -85,22 +89,24 @@ class BaseWorker(ABC):
         self._answers: dict[int, Answer] = {}
         self._listener = threading.Thread(target=self._listen, name="roleml-worker", daemon=True)
 
-    def _connect(self, control: ObjectSocket | Line, *first: Any) -> None:
+    def _connect(self, control: ObjectSocket | Line, *first_messages: Any) -> None:
+        """Begin to listen on the connection to the worker, and send it the first messages."""
         self._control = control
         self._listener.start()
         with contextlib.suppress(ConnectionError):  # the process has ended, which the first call reports
-            for each in first:
-                control.send(each)
+            for message in first_messages:
+                control.send(message)
 
     def ask(self, method: str, *args: Any) -> Answer:
-        """Call a method of the host, without waiting for its answer."""
+        """Call a method of the worker's `Host` by name. Return at once, with a handle for its result."""
         self._stopping = self._stopping or method == "stop"
-        number, answer = next(self._numbers), Answer()
+        number = next(self._numbers)
+        answer = Answer()
         self._answers[number] = answer
         try:
             self._control.send((number, method, args))
         except OSError:  # the process has ended
-            answer.put(None, self._lost())
+            answer.put(None, self._report_loss())
         return answer
 
     @abstractmethod
@@ -111,6 +117,7 @@ class BaseWorker(ABC):
         """
 
     def _listen(self) -> None:
+        """Dispatch the worker's answers, logs and ended roles. When it disconnects, fail pending calls."""
         with contextlib.suppress(EOFError, OSError):
             while True:
                 number, *values = self._control.receive()
@@ -122,19 +129,19 @@ class BaseWorker(ABC):
                     self._returned(*values)
                 else:
                     self._answers.pop(number).put(*values)
-        error = self._lost()
+        error = self._report_loss()
         for answer in list(self._answers.values()):
             answer.put(None, error)
 
-    def _lost(self) -> WorkerEndedError:
-        """Report the end of the process."""
-        error = WorkerEndedError(self._reason())
+    def _report_loss(self) -> WorkerEndedError:
+        """Return the error for a worker that is gone. Unless it was told to stop, also call `on_lost`."""
+        error = WorkerEndedError(self._describe_loss())
         if not self._stopping:
             self._on_lost(error)
         return error
 
     @abstractmethod
-    def _reason(self) -> str:
+    def _describe_loss(self) -> str:
         """Return the error message after the connection to the process has ended."""
 
 
@@ -163,7 +170,7 @@ class Worker(BaseWorker):
         with contextlib.ExitStack() as on_error:
             self._process = process or spawn_worker(number, count, on_error)
             control, link = self._process.sockets
-            self._gateway = Gateway(setup.broker, link, self._lost)
+            self._gateway = Gateway(setup.broker, link, self._report_loss)
             if self._process.is_forked:
                 self._connect(ObjectSocket(control))
             else:
@@ -171,6 +178,7 @@ class Worker(BaseWorker):
             on_error.pop_all()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+        """Wait for the answer to the call `stop`, and end the process. After a failure, with a timeout."""
         value: Stopped | None = None
         try:
             value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
@@ -186,7 +194,8 @@ class Worker(BaseWorker):
             self._gateway.close()
         return value
 
-    def _reason(self) -> str:
+    def _describe_loss(self) -> str:
+        """Wait for the exit code of the process, and return an error message that explains it."""
         return reason(self._title, self.names, self._process.wait() or 0)
 
 
@@ -194,10 +203,8 @@ def reason(title: str, names: Sequence[str], code: int) -> str:
     """Return the error message for a worker with these actors that has ended with this exit code."""
     if code >= 0:
         remedy = "its last output may tell why"
+    elif -code == signal.SIGKILL:
+        remedy = "usually, because memory ran out: use fewer workers, or fewer clients at a time"
     else:
-        remedy = (
-            "usually, because memory ran out: use fewer workers, or fewer clients at a time"
-            if -code == signal.SIGKILL
-            else "a library has crashed: run with one worker to find out where"
-        )
+        remedy = "a library has crashed: run with one worker to find out where"
     return f"{title} with {some_of(names)} {describe_exit(code)}; {remedy}"

@@ -52,22 +52,25 @@ LOOK_S = 1.0
 def joined_workers(
     experiment: Experiment, broker: str, count: int, *, has_groups: bool = False
 ) -> Iterator[list[tuple[str, Line]]]:
-    """Wait for this number of workers, and provide the name and the line of each.
+    """Wait until `count` remote workers have joined. Yield the name of each, with its connection.
 
     Raises:
         CommandError: the broker is embedded, there is no key, or separate actors keep checkpoints.
         MsgConnectionError: the broker cannot be reached, or another simulation has workers there.
     """
-    key = _key_for(broker)
+    key = _load_signing_key(broker)
     profiles = () if experiment.conducted else experiment.config["profiles"]
     if not has_groups and any(each.get("checkpoint") is not None for each in (experiment.actor, *profiles)):
         raise CommandError("remote workers cannot keep checkpoints of separate actors; remove one of the two")
     with_defaults(experiment.config)  # imports the modules that it names
-    code = {path: _digest(content) for path, content in own_modules(experiment.sources).items()}
-    places, arrivals = threading.Semaphore(count), queue.SimpleQueue[tuple[str, Line]]()
+    code = {path: _source_hash(content) for path, content in own_modules(experiment.sources).items()}
+    places = threading.Semaphore(count)
+    arrivals = queue.SimpleQueue[tuple[str, Line]]()
 
     def join(name: str) -> bool:
-        if free := places.acquire(blocking=False):
+        """Accept a worker that asks to join, and return True, unless enough workers have joined."""
+        free = places.acquire(blocking=False)
+        if free:
             arrivals.put((name, station.line_to(name)))
         return free
 
@@ -105,6 +108,7 @@ class RemoteWorker(BaseWorker):
         self._control.close()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
+        """Wait for the answer to the call `stop`, and disconnect. After a failure, with a timeout."""
         value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
@@ -114,7 +118,8 @@ class RemoteWorker(BaseWorker):
             self._listener.join()
         return value
 
-    def _reason(self) -> str:
+    def _describe_loss(self) -> str:
+        """Return the error message for a worker that has left the broker too early."""
         return f"{self} has left the broker; its last output may tell why"
 
 
@@ -130,28 +135,31 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
     """
     if not folder.is_dir():
         raise CommandError(f"there is no folder {folder}; name the one with the modules of the application")
-    source, machine = os.path.abspath(folder), re.sub(r"[^A-Za-z0-9]", "-", socket.gethostname())[:40]
+    source = os.path.abspath(folder)
+    machine = re.sub(r"[^A-Za-z0-9]", "-", socket.gethostname())[:40]
     name = f"worker-{machine}-{secrets.token_hex(4)}"
-    with importing_from([source]), Station(broker, name, _key_for(broker), {}) as station:
+    with importing_from([source]), Station(broker, name, _load_signing_key(broker), {}) as station:
         say("waiting for a simulation")
-        while (line := _join(station, folder)) is None:
+        line = _try_to_join(station, folder)
+        while line is None:
             time.sleep(LOOK_S)
+            line = _try_to_join(station, folder)
         try:
             experiment, configs, _ = line.receive()
             say(f"hosting {some_of(hosted_names(configs))}")
             here = [{**each, "src": source, "workdir": os.getcwd()} for each in configs]
             with TemporaryDirectory(prefix="roleml-", ignore_cleanup_errors=True) as checkpoints:
-                _serve(_RemoteHost(experiment, here, broker, Path(checkpoints)), line)
+                _serve_until_stopped(_RemoteHost(experiment, here, broker, Path(checkpoints)), line)
         except (EOFError, BrokenPipeError) as error:
             raise MsgConnectionError("the simulation has left the broker before its end") from error
         line.close(STOP_AFTER_FAILURE_S)
     say("the simulation has ended")
 
 
-def _join(station: Station, folder: Path) -> Line | None:
-    """Return the line to a simulation, if there is one that needs a worker."""
+def _try_to_join(station: Station, folder: Path) -> Line | None:
+    """Ask the simulation at the broker to accept this worker. Return the connection to it, or None."""
     try:
-        _require_same(folder, *station.ask(SIMULATION, "describe"))
+        _require_same_code(folder, *station.ask(SIMULATION, "describe"))
         line = station.line_to(SIMULATION)
         if station.ask(SIMULATION, "join"):
             return line
@@ -163,20 +171,22 @@ def _join(station: Station, folder: Path) -> Line | None:
     return None
 
 
-def _require_same(folder: Path, version: str, code: Mapping[str, str]) -> None:
+def _require_same_code(folder: Path, version: str, code: Mapping[str, str]) -> None:
+    """Raise CommandError unless RoleML has this `version`, and the files in `folder` the hashes in `code`."""
     if version != roleml.__version__:
         raise CommandError(
             f"the simulation has RoleML {version}, not {roleml.__version__}; install that here"
         )
     for path, digest in code.items():
-        if not (folder / path).is_file() or _digest((folder / path).read_bytes()) != digest:
+        if not (folder / path).is_file() or _source_hash((folder / path).read_bytes()) != digest:
             raise CommandError(
                 f"{folder / path} is missing, or differs from that of the simulation; copy the folder of the "
                 "application to this machine, and start the worker in it"
             )
 
 
-def _serve(host: Host, line: Line) -> None:
+def _serve_until_stopped(host: Host, line: Line) -> None:
+    """Execute the simulation's calls on `host`. After an error or an interruption, stop its actors."""
     try:
         carry_out_calls(host, line)
     except BaseException:
@@ -192,33 +202,38 @@ class _RemoteHost(Host):
     ) -> None:
         self._folder = folder
         own = [
-            {**each, CLIENTS: self._saving_here(each[CLIENTS])} if CLIENTS in each else each
+            {**each, CLIENTS: self._with_local_checkpoints(each[CLIENTS])} if CLIENTS in each else each
             for each in configs
         ]
         super().__init__(experiment, own, broker)
 
-    def _saving_here(self, clients: Configs) -> Configs:
+    def _with_local_checkpoints(self, clients: Configs) -> Configs:
+        """Return the clients' configurations with this machine's temporary folder for their checkpoints."""
         here = {"checkpoint": str(self._folder)}
         return {name: {**each, **here} if each.get("checkpoint") else each for name, each in clients.items()}
 
     def put_checkpoints(self, files: Mapping[str, bytes]) -> None:
-        """Take the checkpoints of clients that have not been made yet."""
+        """Store checkpoint files from the main process, by client name, before these clients are built."""
         for name, content in files.items():
             checkpoint_of(self._folder, name).write_bytes(content)
 
     def build(self) -> None:
+        """Create the actors, and make each group trainer send its clients' states with its replies."""
         super().build()
         for group in filter(None, (process.group for process in self.processes.values())):
             group.states = StateExporter(self._folder if self._experiment.actor.get("checkpoint") else None)
 
     def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
-        super().adopt(group, self._saving_here(configs), states)
+        """Let a group trainer take over the clients of a lost worker, with checkpoints on this machine."""
+        super().adopt(group, self._with_local_checkpoints(configs), states)
 
     def begin(self, begin_s: float) -> None:
+        """Start the time of the devices now. `begin_s` is ignored: it is from another machine's clock."""
         super().begin(time.monotonic())  # each machine has its own clock
 
 
-def _key_for(broker: str) -> bytes:
+def _load_signing_key(broker: str) -> bytes:
+    """Return the secret that signs messages. Raises CommandError without one, or without RabbitMQ."""
     if broker.startswith(("embedded:", "disabled:")):
         raise CommandError("remote workers need RabbitMQ: add --broker amqp://user:password@host/vhost")
     try:
@@ -233,5 +248,6 @@ def _key_for(broker: str) -> bytes:
     return key
 
 
-def _digest(content: bytes) -> str:
+def _source_hash(content: bytes) -> str:
+    """Return the SHA-256 of a source file, regardless of its line endings."""
     return hashlib.sha256(content.replace(b"\r\n", b"\n")).hexdigest()

@@ -39,7 +39,7 @@ MESSAGE_BYTES = 16_000_000
 
 
 class Rescue:
-    """The states of the clients in remote groups, and their moves.
+    """The failover for remote workers: it stores their clients' states, and moves clients after a loss.
 
     Args:
         every: the configurations of all clients.
@@ -54,7 +54,9 @@ class Rescue:
         here: Host,
         end: Callable[[WorkerEndedError], object],
     ) -> None:
-        self._experiment, self._every, self._end = experiment, every, end
+        self._experiment = experiment
+        self._configs = every
+        self._fail_run = end
         self._folder = experiment.checkpoint_folder(None)
         self._placement = grouping.trainers
         self._members = dict(grouping.members)
@@ -73,18 +75,20 @@ class Rescue:
         """Record the worker of a group, before it is built. A remote one gets its clients' checkpoints."""
         self._hosts[group] = worker
         if isinstance(worker, RemoteWorker):
-            lifeline = self._lifelines[group] = Lifeline(self._store, partial(self._failed, group, worker))
+            lifeline = self._lifelines[group] = Lifeline(
+                self._store_states, partial(self._drop_failed_worker, group, worker)
+            )
             self._placement.lifelines[RoleInstanceID(group, ROLE)] = lifeline
             self._ends[worker] = lifeline, Milestone()
             self._send_checkpoints(worker, self._members[group])
 
-    def lose(self, group: str, error: WorkerEndedError) -> None:
-        """Move the clients of a remote group in the background, or end the run. Later calls do nothing."""
+    def handle_loss(self, group: str, error: WorkerEndedError) -> None:
+        """Begin to move the clients of a lost group to others. Unless `is_running`, fail the run."""
         if not self.is_running:
-            self._end(error)
+            self._fail_run(error)
         elif self._lifelines[group].cut():
             threading.Thread(
-                target=self._settle, args=(group, error), name="roleml-move", daemon=True
+                target=self._move_clients_or_fail, args=(group, error), name="roleml-move", daemon=True
             ).start()
 
     def has_moved(self, worker: BaseWorker) -> bool:
@@ -96,15 +100,19 @@ class Rescue:
             settled.wait()
         return bool(lifeline.has_moved)
 
-    def _failed(self, group: str, worker: RemoteWorker, error: Exception) -> None:
-        """Give a worker up whose group cannot answer, for example because it is being stopped."""
+    def _drop_failed_worker(self, group: str, worker: RemoteWorker, error: Exception) -> None:
+        """Treat a worker as lost because its group cannot answer, for example while it is being stopped."""
         if self.is_running:
-            self.lose(group, WorkerEndedError(f"{worker} has failed: {error}"))
+            self.handle_loss(group, WorkerEndedError(f"{worker} has failed: {error}"))
             worker.disconnect()
         else:
             self._lifelines[group].end(has_moved=False)
 
-    def _store(self, states: Mapping[str, Any]) -> None:
+    def _store_states(self, states: Mapping[str, Any]) -> None:
+        """Keep the client states of a remote reply: in checkpoint files if the run has them, or in memory.
+
+        `states` maps each client to its serialised state, and to the reason why it cannot move, if any.
+        """
         for name, (content, objection) in states.items():
             if objection:
                 self._objections[name] = objection
@@ -119,31 +127,35 @@ class Rescue:
                     text = f"the checkpoint of actor {name} cannot be written: {explain(error)}"
                     raise CheckpointError(text) from error
 
-    def _settle(self, group: str, error: WorkerEndedError) -> None:
+    def _move_clients_or_fail(self, group: str, error: WorkerEndedError) -> None:
+        """Move a lost group's clients, or end the run if that is impossible. Then wake the waiting calls."""
         with self._moving:
-            worker, names = self._hosts.pop(group), self._members.pop(group)
+            worker = self._hosts.pop(group)
+            names = self._members.pop(group)
             assert isinstance(worker, BaseWorker)
             reason = next(
                 (f"{name} {self._objections[name]}" for name in names if name in self._objections), ""
             )
-            reason = reason or ("" if self._hosts else "no other worker remains")
+            if not reason and not self._hosts:
+                reason = "no other worker remains"
             try:
                 if not reason:
                     logger.warning("%s; the others take over its clients", str(error).partition(";")[0])
-                    self._move(names)
+                    self._distribute_clients(names)
             except Exception as failure:  # noqa: BLE001  # of a user's code, which the run's error then names
                 reason = f"another worker cannot make them: {type(failure).__name__}: {failure}"
         if reason:
-            self._end(WorkerEndedError(f"{error}. Its clients cannot continue elsewhere: {reason}"))
+            self._fail_run(WorkerEndedError(f"{error}. Its clients cannot continue elsewhere: {reason}"))
         lifeline, settled = self._ends[worker]
         lifeline.end(has_moved=not reason)
         settled.reach()
 
-    def _move(self, names: Sequence[str]) -> None:
+    def _distribute_clients(self, names: Sequence[str]) -> None:
+        """Divide these clients among the remaining groups, which continue from the stored states."""
         shares = divide(names, len(self._hosts), self._experiment.description.samples)
         resume = {"resume": True} if self._folder else {}
         for (group, host), share in zip(self._hosts.items(), shares, strict=True):
-            configs = {name: {**self._every[name], **resume} for name in share}
+            configs = {name: {**self._configs[name], **resume} for name in share}
             states = {name: self._states[name] for name in share if name in self._states}
             if isinstance(host, Host):
                 with rng_state.preserved():  # a checkpoint has the generators of its process
@@ -157,24 +169,28 @@ class Rescue:
             self._placement.update(dict.fromkeys(share, RoleInstanceID(group, ROLE)))
 
     def _send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
-        """Give a worker the files of these clients. Raises CheckpointError if one cannot be read."""
+        """Send a worker the checkpoints of these clients. Raises CheckpointError if one cannot be read."""
         if self._folder is None:
             return
-        sent, files, nbytes = deque[Answer](), dict[str, bytes](), 0
+        sent = deque[Answer]()
+        files = dict[str, bytes]()
+        nbytes = 0
         for name in names:
             if (path := checkpoint_of(self._folder, name)).exists():
-                files[name] = _read(path)
+                files[name] = _read_checkpoint(path)
                 nbytes += len(files[name])
             if nbytes >= MESSAGE_BYTES:
                 sent.append(worker.ask("put_checkpoints", files))
-                files, nbytes = {}, 0
+                files = {}
+                nbytes = 0
             if len(sent) > 1:
                 sent.popleft().get()
         for answer in (*sent, worker.ask("put_checkpoints", files)):
             answer.get()
 
 
-def _read(path: Path) -> bytes:
+def _read_checkpoint(path: Path) -> bytes:
+    """Return the content of a checkpoint file, or raise CheckpointError."""
     try:
         return path.read_bytes()
     except OSError as error:

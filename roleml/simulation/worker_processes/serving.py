@@ -29,7 +29,7 @@ WORKER_VARIABLE = "ROLEML_WORKER"
 
 
 class Setup(NamedTuple):
-    """The first message to a worker, except for the folders of the application, which it needs to read it."""
+    """The settings, actors and broker URL of one worker."""
 
     experiment: Experiment
     configs: Sequence[Mapping[str, Any]]
@@ -38,7 +38,7 @@ class Setup(NamedTuple):
 
 
 def hosted_names(configs: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the names of these actors, with those of its clients in place of a group."""
+    """Return the names of these actors. A group trainer is replaced by the names of its clients."""
     return [name for each in configs for name in each.get(CLIENTS, [each["name"]])]
 
 
@@ -83,26 +83,31 @@ class _WorkerHost(Host):
 
 
 def carry_out_calls(host: Host, control: ObjectSocket | Line) -> None:
-    """Call the methods that the main process asks for, up to `stop`. Raises `EOFError` if that is lost."""
+    """Execute the main process's calls on `host`, up to `stop`. Raises `EOFError` if it disconnects."""
 
-    def tell(*news: Any) -> None:
+    def notify_main_process(*news: Any) -> None:
+        """Send a message that answers no call. A lost connection is ignored."""
         with contextlib.suppress(OSError):  # the loop below notices that, too
             control.send(news)
 
-    host.returned = lambda *what: tell(RETURNED, *_portable(what))
-    host.logged = lambda item: tell(LOGGED, item.portable() if isinstance(item, Entry) else item)
+    host.returned = lambda *what: notify_main_process(RETURNED, *_with_picklable_errors(what))
+    host.logged = lambda item: notify_main_process(
+        LOGGED, item.portable() if isinstance(item, Entry) else item
+    )
     method = ""
     while method != "stop":
         number, method, args = control.receive()
-        value, error = None, None
+        value = None
+        error = None
         try:
             value = getattr(host, method)(*args)
         except Exception as e:  # noqa: BLE001  # it is raised in the main process
             error = e
-        control.send((number, *_portable((value, error))))
+        control.send((number, *_with_picklable_errors((value, error))))
 
 
 def _refuse_breakpoint(*_: object, **__: object) -> None:
+    """Replace `breakpoint()` with an error, since a worker has no terminal."""
     raise RuntimeError("breakpoint() needs the terminal, which a worker does not have: run with --workers 1")
 
 
@@ -113,6 +118,6 @@ def _exit_as_orphan() -> None:
     exit_at_once()
 
 
-def _portable(values: Sequence[Any]) -> list[Any]:
-    """Return the values with errors that the main process can read."""
+def _with_picklable_errors(values: Sequence[Any]) -> list[Any]:
+    """Return the values, with each exception among them in a form that another process can unpickle."""
     return [picklable_error(each) if isinstance(each, BaseException) else each for each in values]
