@@ -24,7 +24,9 @@ from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger(__name__)
 
-_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_LONGEST_NAME = 64
+_NAME = re.compile(rf"[A-Za-z0-9_-]{{1,{_LONGEST_NAME}}}")
+_NAME_LINES = re.compile(r"[\nA-Za-z0-9_-]*")
 # Prefixes that the runtime and the broker use for their own names.
 _RESERVED = ("@", "rml", "amq")
 
@@ -47,6 +49,20 @@ def check_name(kind: str, name: str) -> str:
             f"{kind} name {name!r} is not valid: use 1 to 64 letters (A-Z, a-z), digits, '_' and '-'"
         )
     return name
+
+
+def check_names(kind: str, names: Sequence[str]) -> None:
+    """Raise the error of `check_name` for the first invalid name. This is quick even for a million."""
+    lines = "\n" + "\n".join(names)
+    are_valid = (
+        lines.count("\n") == len(names)
+        and _NAME_LINES.fullmatch(lines)
+        and all(0 < length <= _LONGEST_NAME for length in set(map(len, names)))
+        and not any(f"\n{prefix}" in lines for prefix in _RESERVED)
+    )
+    if not are_valid:
+        for name in names:
+            check_name(kind, name)
 
 
 RoleInstanceIDTuple = tuple[str, str]
@@ -81,6 +97,11 @@ def as_instance(instance: object) -> RoleInstanceID:
         f"{instance!r} is not a role instance: "
         "use RoleInstanceID(actor, role) or RoleInstanceID.of('actor/role')"
     )
+
+
+def are_instance_ids(values: Iterable[object]) -> bool:
+    """Return True if all values are `RoleInstanceID`s already. This is quick even for a million."""
+    return set(map(type, values)) <= {RoleInstanceID}
 
 
 def parse_instances(spec: Iterable[str] | str, default_instance_name: str = "actor") -> list[RoleInstanceID]:
@@ -213,11 +234,12 @@ class Relationships(ObservableTable[RelationshipListener]):
         # The members of each relationship under its own name, in the order added (the dict serves as an
         # ordered set). For each alias, the name it was linked to, which may be an alias, too. Every look-up
         # follows the chain of aliases, so a later link also applies to all earlier names.
-        self._members: dict[str, dict[RoleInstanceID, None]] = {}
+        # Until a relationship changes, its snapshot takes the dict's place, which saves memory.
+        self._members: dict[str, dict[RoleInstanceID, None] | OrderedFrozenSet[RoleInstanceID]] = {}
         self._links: dict[str, str] = {}
         self._views: dict[str, OrderedFrozenSet[RoleInstanceID]] = {}  # of members that have not changed
         for name, instances in (initial or {}).items():
-            self._members[name] = dict.fromkeys(_as_instances(instances))
+            self._members[name] = OrderedFrozenSet(_as_instances(instances))
         for alias, original in (initial_links or {}).items():
             self.link_relationship(alias, original)
 
@@ -225,7 +247,7 @@ class Relationships(ObservableTable[RelationshipListener]):
         """Add members, and create the relationship if necessary. Raises `ValueError` without an instance."""
         added = self._required(name, "added", instances)
         with self:
-            self._members.setdefault(self._resolve(name), {}).update(dict.fromkeys(added))
+            self._changeable_members(self._resolve(name)).update(dict.fromkeys(added))
             self._views.clear()
             self._announce_all(self.names_of(name), "add", added)
 
@@ -233,9 +255,11 @@ class Relationships(ObservableTable[RelationshipListener]):
         """Remove members, and ignore instances that are not. Raises `ValueError` without an instance."""
         removed = self._required(name, "removed", instances)
         with self:
-            members = self._members.get(self._resolve(name), {})
-            for instance in removed:
-                members.pop(instance, None)
+            own = self._resolve(name)
+            if own in self._members:
+                members = self._changeable_members(own)
+                for instance in removed:
+                    members.pop(instance, None)
             self._views.clear()
             self._announce_all(self.names_of(name), "remove", removed)
 
@@ -250,10 +274,13 @@ class Relationships(ObservableTable[RelationshipListener]):
         """
         with self._lock:
             own = self._resolve(name)
-            if not self._members.get(own):
+            members = self._members.get(own)
+            if not members:
                 return OrderedFrozenSet()
+            if isinstance(members, OrderedFrozenSet):
+                return members
             if own not in self._views:
-                self._views[own] = OrderedFrozenSet(self._members[own])
+                self._views[own] = OrderedFrozenSet(members)
             return self._views[own]
 
     def get_relationship_unsafe(self, name: str) -> AbstractSet[RoleInstanceID]:
@@ -263,8 +290,19 @@ class Relationships(ObservableTable[RelationshipListener]):
         and stays empty.
         """
         with self._lock:
-            members = self._members.get(self._resolve(name))
-            return _NOBODY if members is None else members.keys()
+            own = self._resolve(name)
+            if own not in self._members:
+                return _NOBODY
+            return self._changeable_members(own).keys()
+
+    def _changeable_members(self, own_name: str) -> dict[RoleInstanceID, None]:
+        """Return the dict with a relationship's members. Create it if it is missing, or only a snapshot."""
+        members = self._members.get(own_name, ())
+        if isinstance(members, dict):
+            return members
+        changeable = dict.fromkeys(iter(members))  # without `iter`, a set may be read in its own order
+        self._members[own_name] = changeable
+        return changeable
 
     def instance_belongs_to_relationship(self, instance: RoleInstanceIDTuple, name: str) -> bool:
         with self._lock:
@@ -351,7 +389,10 @@ class Relationships(ObservableTable[RelationshipListener]):
 
 
 def _as_instances(instances: Iterable[RoleInstanceIDTuple]) -> tuple[RoleInstanceID, ...]:
-    return tuple(map(as_instance, instances))
+    given: tuple[Any, ...] = tuple(instances)
+    if are_instance_ids(given):
+        return given
+    return tuple(map(as_instance, given))
 
 
 # Outside of handlers, the active context in any thread is that of the actor constructed last.

@@ -53,6 +53,7 @@ def conduct(
     ask: Ask | None = None,
     actors: Collection[str] = (),
     wait: Wait | None = None,
+    actor_count: int | None = None,
 ) -> Outcome:
     """Execute an experiment's commands on its running Conductor, and return the result and statistics.
 
@@ -64,6 +65,7 @@ def conduct(
         begin: called before the first command.
         ask: returns the reports of `actors`, whose `run()` is awaited if there is no command.
         wait: blocks until such a `run()` may have returned. Without it, the actors are polled.
+        actor_count: the number of all actors, if the caller knows it. Counting a million takes time.
     """
     third_argument: Any = roles
     if callable(third_argument):  # the signature of the first release, without `roles`
@@ -108,4 +110,6 @@ def conduct(
     nbytes = max(0, nbytes - Conductor.measured_bytes.of(conductor))
     if ask is not None and has_run_command:  # its messages are not those of the experiment
         check_finished(await_last_reports(ask, actors))
-    return Outcome(result, seconds, len(experiment.actor_names) + 1, roles, nbytes, messages)
+    if actor_count is None:
+        actor_count = len(experiment.actor_names) + 1
+    return Outcome(result, seconds, actor_count, roles, nbytes, messages)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping
-from itertools import filterfalse
+from itertools import chain, filterfalse, groupby, islice
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.conductor.deployment import members_of
 from roleml.library.conductor.expansion import RolesByActor
 from roleml.library.conductor.helpers import addresses_in
+from roleml.shared.collections.name_index import NameIndex
 
 #: the name of the Conductor's actor, and of its role there
 CONDUCTOR = "conductor"
@@ -32,27 +33,28 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         self._shared = shared
         self._conductor = conductor
         profiles = spec.get("profiles") or ()
-        if isinstance(profiles, Mapping):
-            self._addresses = profiles
-        else:
-            self._addresses = dict(addresses_in(profiles))
+        if not isinstance(profiles, Mapping):
+            profiles = dict(addresses_in(profiles))
+        self._profile_names = NameIndex(list(profiles))
+        self._addresses = {name: address for name, address in profiles.items() if address}
         self._roles, self._connections, self._relationships, self._links = (
             spec.get(key) or {} for key in ("roles", "connections", "relationships", "relationship_links")
         )
         # An actor with many members finds them ready if it starts after them. That saves many messages.
         self._first = dict.fromkeys((CONDUCTOR, *(spec.get("deployment_order") or ())))
-        rest = list(filterfalse(self._first.__contains__, self._addresses))
-        sizes = {name: size for name in self._relationships if (size := self._number_of_members(name))}
-        last = sorted(filter(sizes.__contains__, rest), key=sizes.__getitem__)
-        self._names = [*self._first, *filterfalse(sizes.__contains__, rest), *last]
+        sizes = {
+            name: self._number_of_members(name) for name in self._relationships if name not in self._first
+        }
+        self._last = sorted(filter(sizes.get, self._profile_names), key=sizes.__getitem__)
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of the actors, in the order in which they start."""
-        return iter(self._names)
+        placed = {*self._first, *self._last}
+        return chain(self._first, filterfalse(placed.__contains__, self._profile_names), self._last)
 
     def __len__(self) -> int:
         """Return the number of actors, including the Conductor's."""
-        return len(self._names)
+        return len(self._profile_names) + sum(name not in self._profile_names for name in self._first)
 
     def __getitem__(self, name: str) -> dict[str, Any]:
         """Build the configuration of the actor `name`. Raises KeyError if there is no such actor."""
@@ -63,7 +65,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         if name not in self:
             raise KeyError(name)
         if name == CONDUCTOR:
-            contacts: Iterable[str] = self._addresses
+            contacts: Iterable[str] = self._profile_names
         else:
             contacts = self._connections.get(name) or ()
         relationships, links = self.relationships_of(name)
@@ -71,7 +73,8 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
             **self._shared,
             "name": name,
             "contacts": {
-                other: self._addresses.get(other) or "" for other in contacts if other not in unknown
+                other: self._addresses.get(other) or ""
+                for other in filterfalse(unknown.__contains__, contacts)
             },
             "relationships": relationships,
             "relationship_links": links,
@@ -88,7 +91,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
 
     def __contains__(self, name: object) -> bool:
         """Return True if an actor has this name, without building its configuration."""
-        return name in self._addresses or name in self._first
+        return name in self._profile_names or name in self._first
 
     def relationships_of(self, name: str) -> tuple[dict[str, list[RoleInstanceID]], dict[str, str] | None]:
         """Return the members of each relationship of the actor `name`, and its aliases of relationships."""
@@ -105,17 +108,14 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         """
         if not isinstance(self._roles, RolesByActor):
             return []
+        kinds: dict[str, Any] = self._roles.kinds()
+        for name in {*self._relationships, *self._links}:
+            links = self._links.get(name, {})
+            kinds[name] = (kinds.get(name), *self._relationships.get(name, ()), *links.items())
         groups: dict[Hashable, list[str]] = {}
-        for name in self._names:
-            if name != CONDUCTOR:
-                signature = self._roles.kind_of(name)
-                if name in self._relationships or name in self._links:
-                    signature = (
-                        signature,
-                        *self._relationships.get(name, ()),
-                        *self._links.get(name, {}).items(),
-                    )
-                groups.setdefault(signature, []).append(name)
+        after_conductor = islice(self, 1, None)
+        for kind, names in groupby(after_conductor, kinds.get):
+            groups.setdefault(kind, []).extend(names)
         return list(groups.values())
 
     def _number_of_members(self, name: str) -> int:

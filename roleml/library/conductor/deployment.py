@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.core.actor.actor import BaseActor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
-from roleml.core.context import RoleInstanceID, parse_instances
+from roleml.core.context import RoleInstanceID, are_instance_ids, parse_instances
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import (
     CallerError,
@@ -251,6 +251,8 @@ def members_of(
     relationship: str, members: Iterable[str | RoleInstanceID] | str, actor: str
 ) -> list[RoleInstanceID]:
     """Return the members of a relationship of an actor, as a run configuration names them."""
+    if isinstance(members, list) and are_instance_ids(members):
+        return list(members)
     found = []
     for member in [members] if isinstance(members, str) else members:
         if isinstance(member, RoleInstanceID):

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import copy
 import logging
+from array import array
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, partial
-from itertools import chain, repeat
+from itertools import chain, count, islice, repeat
 from typing import Any, cast
 
 from roleml.core.context import RoleInstanceID
@@ -17,6 +20,7 @@ from roleml.library.conductor.helpers import (
     match_actors,
 )
 from roleml.library.conductor.types import RunSpec, RunSpecTemplate
+from roleml.shared.collections.name_index import NameIndex
 from roleml.shared.suggestions import nearest
 
 logger = logging.getLogger("roleml.conductor")
@@ -79,15 +83,15 @@ class _Actors:
 
     def __init__(self, template: Mapping[str, Any], conductor: str, warn: Callable[[str], object]) -> None:
         self._warn = warn
-        groups = [
-            {name: address for name, address in addresses_in(template.get(key)) if name != conductor}
-            for key in ("profiles", "profiles_separate", "profiles_individual")
-        ]
+        keys = ("profiles", "profiles_separate", "profiles_individual")
+        groups = [dict(addresses_in(template.get(key))) for key in keys]
+        for group in groups:
+            group.pop(conductor, None)
         batch, separate, individual = groups
         self.batch = [*batch, conductor]
         self.served = [*batch, *separate, conductor]
         self.all = [*batch, *separate, *individual, conductor]
-        self.addresses = batch | separate | individual
+        self.addresses = {**batch, **separate, **individual}
 
     def match(self, among: Sequence[str], pattern: str, where: str) -> list[str]:
         found = match_actors(among, pattern)
@@ -105,52 +109,66 @@ class RolesByActor(Mapping[str, dict[str, Any]]):
         self._rules = [_Rule(specs, actors.match(actors.batch, key, "roles")) for key, specs in rules.items()]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(dict.fromkeys(chain.from_iterable(rule.values for rule in self._rules)))
+        return iter(dict.fromkeys(chain.from_iterable(rule.actors for rule in self._rules)))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
 
     def __bool__(self) -> bool:
-        return any(rule.values for rule in self._rules)
+        return any(rule.actors for rule in self._rules)
 
     def __getitem__(self, actor: str) -> dict[str, Any]:
-        if not (rules := [rule for rule in self._rules if actor in rule.values]):
+        positions = [rule.actors.position_of(actor) for rule in self._rules]
+        if all(position is None for position in positions):
             raise KeyError(actor)
-        return {name: spec for rule in rules for name, spec in rule.roles_of(actor).items()}
+        roles = {}
+        for rule, position in zip(self._rules, positions, strict=True):
+            if position is not None:
+                roles.update(rule.roles_of(position))
+        return roles
 
-    def kind_of(self, actor: str) -> Hashable:
-        """Return equal values for actors whose roles differ only in the arguments of their elements."""
-        return tuple([rule.kind_of(actor) for rule in self._rules if actor in rule.values])
+    def kinds(self) -> dict[str, int]:
+        """Number the actors that have roles. Those that differ only in elements' arguments get one number."""
+        kinds: dict[str, int] = {}
+        numbers: defaultdict[Hashable, int] = defaultdict(count().__next__)
+        for rule in self._rules:
+            earlier_kinds = map(kinds.get, rule.actors)
+            signatures = zip(earlier_kinds, repeat(rule), *rule.distinguishing_values())
+            kinds.update(zip(rule.actors, map(numbers.__getitem__, signatures), strict=True))
+        return kinds
 
 
 class _Rule:
     """The roles for some actors, and the values that their templates have for each one."""
 
     def __init__(self, specs: Mapping[str, Any], actors: Sequence[str]) -> None:
+        self._specs = specs
+        self.actors = NameIndex(actors)
         producers = detect_templates(specs)
-        self._specs, self._paths = specs, list(producers)
-        #: the positions of the values that are not arguments of elements
-        self._telling = [i for i, path in enumerate(producers) if path[1:4:2] != _ARGUMENTS]
-        rows = (
-            zip(*(iter(each, None) for each in producers.values()), strict=True) if producers else repeat(())
-        )
-        #: by actor; a single value has no tuple around it, which would double the memory
-        self.values = dict(
-            zip(actors, chain.from_iterable(rows) if len(producers) == 1 else rows, strict=False)
-        )
+        # random values are drawn actor by actor, and not template by template
+        rows = zip(*(iter(produce, None) for produce in producers.values()), strict=True)
+        values = list(chain.from_iterable(islice(rows, len(actors))))
+        #: by the path of a template, its value for each actor
+        self._values = {
+            path: _packed(values[column :: len(producers)]) for column, path in enumerate(producers)
+        }
 
-    def roles_of(self, actor: str) -> dict[str, Any]:
-        values = zip(self._paths, self._row(actor), strict=True)
-        roles: dict[str, Any] = apply_templates(
-            self._specs, {path: partial(copy.copy, each) for path, each in values}
-        )
+    def roles_of(self, position: int) -> dict[str, Any]:
+        """Return a copy of the roles, with the values for the actor at a position in `actors`."""
+        producers = {path: partial(copy.copy, values[position]) for path, values in self._values.items()}
+        roles: dict[str, Any] = apply_templates(self._specs, producers)
         return roles
 
-    def kind_of(self, actor: str) -> Hashable:
-        return (self, *(repr(self._row(actor)[i]) for i in self._telling)) if self._telling else self
+    def distinguishing_values(self) -> list[Iterator[str]]:
+        """Return the values of all actors as texts, for each template that is not an element's argument."""
+        return [map(repr, values) for path, values in self._values.items() if path[1:4:2] != _ARGUMENTS]
 
-    def _row(self, actor: str) -> Sequence[Any]:
-        return [self.values[actor]] if len(self._paths) == 1 else self.values[actor]
+
+def _packed(values: list[Any]) -> Sequence[Any]:
+    """Return integers as an array, which takes a fifth of the memory. Return other values as they are."""
+    with suppress(TypeError, OverflowError):
+        return array("q", values)
+    return values
 
 
 def _connections(template: Mapping[str, Any], actors: _Actors) -> dict[str, list[str]]:
@@ -177,13 +195,17 @@ def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, di
                 members = relationships.setdefault(actor, {}).setdefault(name, [])
                 for target in _listed(targets):
                     other, slash, role = target.rpartition("/")
-                    found = (
-                        RoleInstanceID(each, role if slash else name)
-                        for each in match(other if slash else target)
-                    )
+                    found = _instance_ids(match(other if slash else target), role if slash else name)
                     known = set(map(str, members))
-                    members += (each for each in found if not known or str(each) not in known)
+                    if known:
+                        found = [member for member in found if str(member) not in known]
+                    members += found
     return relationships
+
+
+def _instance_ids(actors: Iterable[str], role: str) -> list[RoleInstanceID]:
+    """Return the id of a role at each actor. Skipping the ids' constructor makes this three times as fast."""
+    return list(map(tuple.__new__, repeat(RoleInstanceID), zip(actors, repeat(role))))
 
 
 def _links(rules: Mapping[str, Mapping[str, str]], actors: _Actors) -> dict[str, dict[str, str]]:

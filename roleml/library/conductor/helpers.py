@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import itertools
+import operator
 import random
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -40,13 +41,18 @@ def one_by_one(profiles: Iterable[Mapping[str, Any]] | None) -> list[dict[str, A
 
 def addresses_in(profiles: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str, Any]]:
     """Yield the name and the address of each actor of `one_by_one`, without a profile for each."""
-    for profile in profiles or ():
-        name, count = profile["name"], profile.get("count")
-        is_many = isinstance(count, int) and count <= LIMITS["clients"].most
-        yield from zip(
-            (f"{name}{i + 1}" for i in range(count or 0)) if is_many else [name],
-            repeat(profile.get("address")),
-        )
+    return itertools.chain.from_iterable(
+        zip(_names_in(profile), repeat(profile.get("address"))) for profile in profiles or ()
+    )
+
+
+def _names_in(profile: Mapping[str, Any]) -> list[str]:
+    """Return the name of a profile's actor, or the numbered names if it has a `count`."""
+    name = profile["name"]
+    count = profile.get("count")
+    if isinstance(count, int) and count <= LIMITS["clients"].most:
+        return [f"{name}{number}" for number in range(1, count + 1)]
+    return [name]
 
 
 def repeated(names: Iterable[str]) -> Iterator[tuple[int, str]]:
@@ -69,6 +75,8 @@ def match_actors(actors: Iterable[str], pattern: str) -> list[str]:
         raise TypeError(f"expected a collection of actor names, not the string {actors!r}")
     if not pattern:
         return list(actors)
+    if re.escape(pattern) == pattern:  # a plain name
+        return [pattern] * operator.countOf(actors, pattern)
     try:
         compiled = re.compile(pattern)
     except re.error as e:

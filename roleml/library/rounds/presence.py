@@ -112,7 +112,7 @@ class Clients:
             clients = self.all()
             away = self.away()
             unknown = self._role.base.unconfirmed(self._role.name, self._relationship) - away
-            there = len(clients - away - unknown)
+            there = len(clients) - len(clients & (away | unknown))
             wanted = len(clients) if number is None else number
             if unknown:
                 since_s = max(self._joined_s, began_s)

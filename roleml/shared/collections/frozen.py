@@ -22,8 +22,10 @@ class OrderedFrozenSet(frozenset[T_co]):
     _order: tuple[T_co, ...]
 
     def __new__(cls, members: Iterable[T_co] = ()) -> OrderedFrozenSet[T_co]:
-        order = tuple(dict.fromkeys(members))
+        order = tuple(members)
         self = super().__new__(cls, order)
+        if len(self) < len(order):
+            order = tuple(dict.fromkeys(order))
         self._order = order
         return self
 

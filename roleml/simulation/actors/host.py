@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from itertools import repeat
 from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor import rng_state
@@ -167,14 +166,11 @@ class Host:
         return self.processes | self._dormant.woken
 
     def _of_each(self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
-        """Describe the roles of all actors and clients. For a dormant one, the first of its kind is asked."""
+        """Describe the roles of all actors but groups. For a dormant one, the first of its kind is asked."""
         waiting, made = self._dormant.waiting.copy(), dict[str, T]()
         for name, process in self._made.items():
             if process.group is None:
                 made[name] = describe({key: type(role) for key, role in process.actor.roles.items()})
-            else:
-                description = describe(process.group.client_role_classes())
-                made.update(zip(process.group.roster.configs, repeat(description)))
         return {name: made[first] for name, first in waiting.items()} | made if waiting else made
 
     def adopt(
@@ -270,7 +266,11 @@ class Host:
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
         logging = self._of_each(lambda roles: [name for name, it in roles.items() if METRICS in it.events])
-        return [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
+        sources = [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
+        for process in self.processes.values():
+            if process.group is not None:
+                sources += process.group.client_ids()
+        return sources
 
     @property
     def work_done(self) -> int:

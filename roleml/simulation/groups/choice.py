@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import chain, count, repeat
 from typing import Any, NamedTuple
 
 from roleml.core.actor.reports import Report
 from roleml.core.builders.errors import ConfigError, Problems
 from roleml.core.builders.role import RoleBuilder
-from roleml.core.context import Relationships, RoleInstanceID, check_name
+from roleml.core.context import Relationships, RoleInstanceID, check_names
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
@@ -45,6 +44,8 @@ class Grouping:
     trainers: Placement = field(default_factory=Placement)
     #: why the clients are separate actors, if they could have had groups
     objection: str = ""
+    #: the number of roles in the configurations of all these clients
+    role_count: int = 0
 
     def actor_configs(self, all_configs: Configs, dormant: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors to build, with each group in its first client's place."""
@@ -143,18 +144,18 @@ def _replaceable_clients(kinds: Sequence[_ActorKind]) -> list[str]:
     return max(clients_by_role_names.values(), key=len, default=[])
 
 
-def _assign_to_groups(clients: list[str], experiment: Experiment, taken_names: Collection[str]) -> Grouping:
+def _assign_to_groups(clients: list[str], experiment: Experiment, all_configs: DeployedConfigs) -> Grouping:
     """Divide clients into a group for each worker. Raises ValueError if a client's name is invalid."""
     group_count = min(len(clients), experiment.workers + experiment.remote_workers)
     samples = experiment.description.samples if group_count > 1 else {}
     candidates = (f"group{number}" for number in count(1))
-    free_names = (name for name in candidates if name not in taken_names)
-    grouping = Grouping()
+    free_names = (name for name in candidates if name not in all_configs)
+    grouping = Grouping(role_count=len(clients) * len(all_configs.roles_of(clients[0])))
     for names in divide(clients, group_count, samples):
         group = next(free_names)
         grouping.members[group] = names
-        checked_names = map(partial(check_name, "actor"), names)
-        grouping.trainers.update(zip(checked_names, repeat(RoleInstanceID(group, ROLE))))
+        check_names("actor", names)
+        grouping.trainers.update(zip(names, repeat(RoleInstanceID(group, ROLE))))
     return grouping
 
 

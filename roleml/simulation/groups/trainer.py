@@ -140,10 +140,10 @@ class GroupTrainer(Role):
         clients = self.roster.created.copy()
         return {name: client_report(client, group_report) for name, client in clients.items()}
 
-    def client_role_classes(self) -> dict[str, type[Role]]:
-        """Return the configured role classes of the first client, by name. All clients have these names."""
+    def client_ids(self) -> list[RoleInstanceID]:
+        """Return the ids of the trainers of all clients, whether or not they have been created."""
         first = self.roster.get_or_create(next(iter(self.roster.configs)))
-        return {name: training.workload.blueprint.role_class for name, training in first.trainings.items()}
+        return [RoleInstanceID(name, role) for name in self.roster.configs for role in first.trainings]
 
     def close(self, timeout_s: float) -> None:
         """Cancel the open calls, and wait for their running clients. Afterwards, no checkpoints are saved."""

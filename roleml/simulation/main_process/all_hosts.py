@@ -207,6 +207,11 @@ class Hosts:
             self._record.begin(len(self.names), self._survey, self._look)
 
     @property
+    def grouped_role_count(self) -> int:
+        """The number of configured roles whose work group trainers do. `roles` does not list them."""
+        return self._grouping.role_count
+
+    @property
     def why_separate(self) -> str:
         """The reason why no group trainer stands for the clients, or an empty string."""
         return self._grouping.objection

@@ -61,7 +61,7 @@ def execute(
                 conductor.take_charge()
                 conductor.deploy(experiment.run_spec())
             hosted = hosts.roles()
-            roles = sum(map(len, hosted.values())) - 1  # without the Conductor
+            roles = sum(map(len, hosted.values())) + hosts.grouped_role_count - 1  # without the Conductor
             runners = [name for name, own in hosted.items() if any(own.values())]
             del hosted  # it has an entry for each client
             hosts.begin()
@@ -70,7 +70,14 @@ def execute(
             wait = partial(_wait_for_runs, hosts) if experiment.clock == "virtual" else None
             outcome = hosts.watch(
                 lambda: conduct(
-                    experiment, conductor, roles, hosts.sent, ask=hosts.reports_of, actors=runners, wait=wait
+                    experiment,
+                    conductor,
+                    roles,
+                    hosts.sent,
+                    ask=hosts.reports_of,
+                    actors=runners,
+                    wait=wait,
+                    actor_count=len(hosts.names),
                 )
             )
         else:
