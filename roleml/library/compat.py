@@ -64,7 +64,7 @@ def declared(value: object, name: str) -> Any:
         body = vars(cls)
         if name in body:
             return getattr(value, name)
-        if not methods or any(method in body for method in methods):
+        if not methods or not body.keys().isdisjoint(methods):
             break
     return cautious
 

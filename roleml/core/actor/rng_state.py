@@ -159,6 +159,8 @@ class Hold:
 
     def __init__(self) -> None:
         self.thread = threading.current_thread()
+        #: True within `seeded_in_a_row`, between two blocks, when nobody needs the generators' states
+        self.is_between_blocks = False
         #: the states that the rest of the process gets back; None while this thread lacks the generators
         self._outer_states: dict[str, Any] | None = None
         #: this thread's states, between `lend` and `reclaim`
@@ -206,6 +208,15 @@ def seeded(text: str) -> Iterator[None]:
 
     All threads share the generators, so such blocks run one at a time.
     """
+    row = current_hold()
+    if row is not None and row.is_between_blocks:
+        row.is_between_blocks = False
+        try:
+            seed(text)
+            yield
+        finally:
+            row.is_between_blocks = True
+        return
     hold = Hold()
     with ExitStack() as cleanup:
         if is_clock_virtual():
@@ -216,6 +227,16 @@ def seeded(text: str) -> Iterator[None]:
         if is_alone:
             seed(text)
         cleanup.callback(_seeded_hold.reset, _seeded_hold.set(hold if is_alone else None))
+        yield
+
+
+@contextmanager
+def seeded_in_a_row() -> Iterator[None]:
+    """Save and restore the generators once for several blocks of `seeded`. Draw no number between them."""
+    with seeded(""):
+        hold = current_hold()
+        if hold is not None:
+            hold.is_between_blocks = True
         yield
 
 

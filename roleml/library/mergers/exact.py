@@ -39,6 +39,7 @@ class ArraySum:
         self._high = np.zeros(math.prod(shape))
         #: by their first index, the blocks of `low` that have had a rounding error
         self._low: dict[int, npt.NDArray[np.float64]] = {}
+        self._is_empty = True
 
     def add(self, term: npt.NDArray[Any], weight: float = 1.0) -> None:
         """Add `weight * term`. The product is rounded to float64 first.
@@ -53,6 +54,9 @@ class ArraySum:
                 value = flat[start : start + BLOCK].astype(np.float64)
                 if weight != 1.0:
                     value *= weight
+                if self._is_empty:  # adding to zero is exact
+                    high += value
+                    continue
                 total = high + value
                 moved = total - high
                 # value = (high - (total - moved)) + (value - moved), without new arrays
@@ -64,6 +68,7 @@ class ArraySum:
                     self._low[start] += value
                 elif (value != 0).any():
                     self._low[start] = value
+        self._is_empty = False
 
     def parts(self) -> list[npt.NDArray[np.float64]]:
         """Return two new arrays whose sum is this one, without rounding. Another sum can add them."""

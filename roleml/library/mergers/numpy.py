@@ -101,8 +101,9 @@ class ArrayDictSum:
     def add_parts(self, parts: Mapping[str, Any]) -> None:
         """Add all terms of another sum, given its `parts`. Raises the errors of `add`."""
         like = dict(parts["like"]) if self._empty else self._like
-        for each in (parts["high"], parts["low"]):
-            ArrayDictSum.add(self, each)  # they are arrays, whatever the terms were
+        ArrayDictSum.add(self, parts["high"])  # they are arrays, whatever the terms were
+        if any(map(np.any, parts["low"].values())):  # most sums of float32 have no rounding error
+            ArrayDictSum.add(self, parts["low"])
         self._like = like
 
     def floats(self) -> set[str]:

@@ -30,9 +30,11 @@ def validate_update(update: Any, model: Any, name: str = "", *, unchecked: Colle
     if isinstance(model, Mapping):
         _require(isinstance(update, Mapping), where, f"is a {_type_name(update)}, not a mapping of names")
         missing = [key for key in model if key not in update]
-        _require(not missing, where, f"lacks {_format_names(missing)}")
+        if missing:
+            raise ValueError(f"{where} lacks {_format_names(missing)}")
         unknown = [key for key in update if key not in model]
-        _require(not unknown, where, f"has {_format_names(unknown)}, which the server's model does not have")
+        if unknown:
+            raise ValueError(f"{where} has {_format_names(unknown)}, which the server's model does not have")
         converted = {}
         for key, value in model.items():
             if key in unchecked:

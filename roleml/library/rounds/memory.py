@@ -27,7 +27,10 @@ class Memory(HeldTerms):
 
     def nbytes(self) -> int:
         """Return the size of the arrays that `free` would release."""
-        return size_of([self.algorithm.state_dict(), self.updates.lost, self.arrays])
+        state = self.algorithm.state_dict()
+        if not state and self.updates.lost is None and not self.arrays:
+            return 0
+        return size_of([state, self.updates.lost, self.arrays])
 
     def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
         """Release the large arrays. Return them, and a function that puts them back."""

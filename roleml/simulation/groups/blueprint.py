@@ -59,6 +59,8 @@ class Blueprint:
         self.callers: Callers | None = None
         if builder.callers is not None:
             self.callers = Callers(builder.callers)
+        #: the names of the elements that do not simply have the defaults of the role class
+        self.configured_elements = frozenset(builder.impls)
         self._implementations = complete_implementations(builder)
         self._outline = _without_argument_values(spec)
         # Parsing copies the objects of a preset, and makes a constructor that is given by its type.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,9 @@ from roleml.simulation.groups.tasks import ClientTask
 
 if TYPE_CHECKING:
     from roleml.library.rounds.partial_sum import PartialSum
+
+#: Smaller answers wait for the next reply. Adding them in a row is faster than between trainings.
+ADD_AT_ONCE_BYTES = 500_000
 
 
 class ReplyWriter:
@@ -32,31 +36,42 @@ class ReplyWriter:
         self._states = states
         self._roster = roster
         self._adding = threading.Lock()
+        self._deferred: deque[Answer] = deque()
         self._summed_clients: set[tuple[str, str]] = set()
         self._summed_outcomes: list[ClientOutcome] = []
 
     def shrink_answer(self, task: ClientTask, answer: Any, answer_bytes: int) -> tuple[Any, int]:
-        """Add an answer to its sum if possible. Return what remains to be sent, and its bytes in a reply.
+        """Add a large answer to its sum if possible. Return what remains to be sent, and its bytes.
 
         Any thread may call this. An invalid answer is sent as it is, so that the server records the reason.
         """
         state_bytes = 0
         if self._states is not None:
             state_bytes = self._states.unsent_checkpoint_bytes(task.target.actor_name)
-        total = self._sums.get(task.target)
-        if total is not None:
-            with self._adding:
-                if total.add_if_valid(Answer(task.target, task.message, answer)):
-                    self._summed_clients.add(task.target)
-                    return None, state_bytes
+        if task.target in self._sums:
+            summand = Answer(task.target, task.message, answer)
+            if answer_bytes < ADD_AT_ONCE_BYTES:
+                self._deferred.append(summand)
+            elif self._add_to_sum(summand):
+                return None, state_bytes
         return answer, answer_bytes + state_bytes
+
+    def _add_to_sum(self, answer: Answer) -> bool:
+        """Add an answer to its client's sum, or return False if it is invalid."""
+        with self._adding:
+            is_added = self._sums[answer.client].add_if_valid(answer)
+        if is_added:
+            self._summed_clients.add(answer.client)
+        return is_added
 
     def write_reply(self, outcomes: list[ClientOutcome], *, is_last: bool) -> dict[str, Any]:
         """Return the reply for some new outcomes, in the form that `GroupCall` reads."""
+        while self._deferred:
+            self._add_to_sum(self._deferred.popleft())
         sent = []
         for outcome in outcomes:
             if (outcome.actor_name, outcome.role_name) in self._summed_clients:
-                self._summed_outcomes.append(outcome)
+                self._summed_outcomes.append(outcome._replace(answer=None))
             else:
                 sent.append(outcome)
         sums = []

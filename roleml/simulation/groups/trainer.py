@@ -12,7 +12,9 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.executors import shared_pool
 from roleml.simulation.groups.loops import ClientLoops
+from roleml.simulation.groups.preparation import prepare_new_clients
 from roleml.simulation.groups.replies import ReplyWriter
 from roleml.simulation.groups.reports import client_report
 from roleml.simulation.groups.roster import Configs, LogMetrics, Roster
@@ -109,6 +111,8 @@ class GroupTrainer(Role):
             if index in sums:
                 sum_by_client[client] = sums[index]
 
+        if channel == "train2" and shared_pool().limit == 1:  # with several loops, it would delay all of them
+            prepare_new_clients(self.roster, tasks)
         run: Callable[[ClientTask], tuple[Any, int]] = self._run_task
         if self._stack_trainer is not None and channel == "train2":
             run = partial(self._stack_trainer.run_task, self._stack_trainer.divide(tasks))
