@@ -87,9 +87,18 @@ class Station:
 
     Args:
         answers: for each question, the function that answers it. It gets the name of the other station.
+        receivers: for each question that has a content, the function that gets this content.
     """
 
-    def __init__(self, url: str, name: str, key: bytes, answers: Mapping[str, Callable[[str], Any]]) -> None:
+    def __init__(
+        self,
+        url: str,
+        name: str,
+        key: bytes,
+        answers: Mapping[str, Callable[[str], Any]],
+        receivers: Mapping[str, Callable[[Any], None]] | None = None,
+    ) -> None:
+        self._receivers = receivers or {}
         self._answers = answers
         self._lines: dict[str, Line] = {}
         self._mailbox = Mailbox(
@@ -124,6 +133,8 @@ class Station:
         if request.channel == _OBJECTS:
             self._lines[other].deliver(content)
             return lambda _: _Signed(None)
+        if request.channel in self._receivers:
+            return lambda _: _Signed(self._receivers[request.channel](content))
         return lambda _: _Signed(self._answers[request.channel](other))
 
     def _presence_changed(self, other: str, state: Presence) -> None:

@@ -13,7 +13,7 @@ import torch
 from roleml import federated
 from roleml.library.mergers.numpy import ArrayDictAverager, ArrayDictSum
 from roleml.simulation import Experiment, run
-from roleml.simulation.groups import backend, loops
+from roleml.simulation.groups import backend, loops, replies
 from roleml.simulation.groups.backend import Placement
 
 MERGERS = "roleml.library.mergers"
@@ -141,6 +141,7 @@ def test_sums_of_torch_models_with_statistics_have_the_same_bits(
 
     x = np.random.default_rng(0).normal(size=(203, 4)).astype(np.float32)
     y = (x[:, 0] > 0).astype(np.int64)
+    monkeypatch.setattr(replies, "ADD_AT_ONCE_BYTES", 0)
     summed = weights("summed")
     assert len(sums) == (2 if architecture == "server" else 4)
     monkeypatch.undo()

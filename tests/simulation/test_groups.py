@@ -559,3 +559,18 @@ def test_there_is_one_loop_for_each_core(cores, monkeypatch):
     outcomes = loops.ClientLoops(tasks, name_thread, lambda _, answer, size: (answer, size)).take_outcomes()
     assert [outcome.failure for outcome in outcomes] == [None] * 12
     assert len({outcome.answer for outcome in outcomes}) == cores
+
+
+def random_batches(client):
+    scale = random.random() + np.random.random() + torch.rand(())
+    return [(x * scale, y) for x, y in batches(client, broken=3)]
+
+
+def test_datasets_that_are_constructed_in_a_row_have_their_own_seeds_and_errors(groups, monkeypatch):
+    monkeypatch.setattr(trainer, "FEW_CLIENTS", 1)
+    config = configuration(clients=5, rounds=1)
+    config["roles"]["client.*"]["trainer"]["impl"]["dataset"]["constructor"] = f"{HERE}.random_batches"
+    grouped = simulate(config)
+    separate = simulate(config, separate_actors=True)
+    assert (grouped.result["weights"], grouped.warnings) == (separate.result["weights"], separate.warnings)
+    assert "no such file" in grouped.warnings[0]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 from collections.abc import Callable, Iterator
@@ -30,6 +31,13 @@ KEY = "a secret for the tests"
 Start = Callable[..., Program]
 
 CODE = f"""{ROLES}
+
+from roleml.library.trainers import EpochTrainer
+
+
+class OwnTrainer(EpochTrainer):
+    trains_in_groups = made_on_demand = True
+
 
 trainings = iter(range(1, 1000))
 
@@ -146,6 +154,19 @@ def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
         f"client{i + 1}" for i in range(9)
     }
     assert continued(5) == run(experiment.changed(settings={"rounds": 5})).result
+
+
+@pytest.mark.slow
+def test_trainers_of_ones_own_keep_their_checkpoints_at_the_first_machine(
+    start: Start, double_url: str, tmp_path: Path
+) -> None:
+    start()
+    experiment = load(tmp_path, re.sub(r"[\w.]*EpochTrainer", "MODULE.OwnTrainer", LEARNERS))
+    saving = experiment.changed(actor={"checkpoint": str(tmp_path / "saved"), "resume": True})
+    run(saving.changed(settings={"rounds": 1}))
+    remote = run(saving.changed(settings={"rounds": 2}, remote_workers=1), broker=double_url)
+    assert "is a trainer of your own" in remote.why_separate
+    assert run(saving).result == run(load(tmp_path, LEARNERS)).result
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from roleml.core.builders.errors import ConfigError, Problems, outline, placed, 
 from roleml.core.builders.keys import ACTOR, ActorBootstrapSpec, RoleDescriptor, snapshot
 from roleml.core.builders.role import RoleBuilder, install_role
 from roleml.core.builders.value_types import Record, without_empty
-from roleml.core.context import ActorProfile, Context, RoleInstanceID, check_name
+from roleml.core.context import ActorProfile, Context, RoleInstanceID, are_instance_ids, check_name
 from roleml.core.logs import LogConsoleType, configure_logging, end_failed_start, warn_once
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import check_url
@@ -280,14 +280,13 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         return [component for component in messaging if component is not None], collective
 
     def _parse_instances(self, relationship: str, instances: Any, problems: Problems) -> list[RoleInstanceID]:
+        if isinstance(instances, list) and are_instance_ids(instances):
+            return instances
         path = ("relationships", relationship)
         if isinstance(instances, str | RoleInstanceID):
             parsed = [self._parse_instance(instances, path, problems)]
         else:
-            parsed = [
-                item if type(item) is RoleInstanceID else self._parse_instance(item, (*path, i), problems)
-                for i, item in enumerate(instances)
-            ]
+            parsed = [self._parse_instance(item, (*path, i), problems) for i, item in enumerate(instances)]
         return [instance for instance in parsed if instance is not None]
 
     def _parse_instance(

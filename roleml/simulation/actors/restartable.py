@@ -26,6 +26,7 @@ from roleml.core.role.types import Message, as_message
 from roleml.library.conductor.base import Conductor
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.account import Account
+from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Pace, Request
 from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Transport, wrapped_transports
@@ -89,6 +90,8 @@ class SimulatedProcess:
         self.paced: set[str] = set()
         #: the role that stands for clients, if this is the actor of a group
         self.group: GroupTrainer | None = None
+        #: called after each task or service of the actor, before the caller gets the result
+        self.before_answer: Callable[[], object] | None = None
         self._crashes_not_awaited = 0
         #: for each crash, whether a restart has followed
         self._restarts: queue.SimpleQueue[bool] = queue.SimpleQueue()
@@ -284,7 +287,10 @@ class SimulatedProcess:
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, host))
         if self._pacer is not None:
             pace = partial(_nest_paces, self._pacer, pace)
-        return self._feed.pace(pace, request, work)
+        result = self._feed.pace(pace, request, work)
+        if self.before_answer is not None and request.kind in (Kind.TASK, Kind.SERVICE):
+            self.before_answer()
+        return result
 
     def _simulate_connection(self, transport: Transport) -> Transport:
         """Wrap a transport so that it has the device's delays and crashes, if the device has any."""

@@ -44,6 +44,8 @@ class Grouping:
     trainers: Placement = field(default_factory=Placement)
     #: why the clients are separate actors, if they could have had groups
     objection: str = ""
+    #: True if the clients are separate actors only because a trainer with `trains_in_groups` is the user's
+    has_own_trainers: bool = False
     #: the number of roles in the configurations of all these clients
     role_count: int = 0
 
@@ -104,7 +106,7 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
     if not isinstance(all_configs, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
     kinds = _actor_kinds(all_configs)
-    clients = _replaceable_clients(kinds)
+    clients = _passive_clients(kinds)
     if len(clients) < 2:
         return Grouping(objection=next(_objections_of_trainers(kinds), ""))
     grouping = _assign_to_groups(clients, experiment, all_configs)
@@ -114,6 +116,11 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
         objections += _objections_of_roles(kind.names[0], kind.roles, grouping.trainers)
     if objections:
         return Grouping(objection=objections[0])
+    for names, roles in kinds:
+        for role in roles:
+            if names[0] in grouping.trainers and not group_can_replace(role.role_class):
+                objection = f"{_role_title(names[0], role)} is a trainer of your own"
+                return Grouping(objection=objection, has_own_trainers=True)
     return grouping
 
 
@@ -134,11 +141,11 @@ def _resolve_roles(specs: Mapping[str, Any]) -> list[RoleBuilder]:
     return roles
 
 
-def _replaceable_clients(kinds: Sequence[_ActorKind]) -> list[str]:
-    """Return the largest set of actors that have only the library's trainers, under the same role names."""
+def _passive_clients(kinds: Sequence[_ActorKind]) -> list[str]:
+    """Return the largest set of actors whose roles have the same names, and declare `trains_in_groups`."""
     clients_by_role_names: dict[frozenset[str], list[str]] = {}
     for names, roles in kinds:
-        if roles and all(group_can_replace(role.role_class) for role in roles):
+        if roles and all(declared(role.role_class or object, "trains_in_groups") for role in roles):
             role_names = frozenset(role.name for role in roles)
             clients_by_role_names.setdefault(role_names, []).extend(names)
     return max(clients_by_role_names.values(), key=len, default=[])
@@ -166,13 +173,14 @@ def _objections_of_trainers(kinds: Sequence[_ActorKind]) -> Iterator[str]:
         return
     for names, roles in client_kinds:
         for role in roles:
-            if role.role_class is None or group_can_replace(role.role_class):
-                continue
-            title = f"{names[0]}/{role.name} ({role.role_class.__qualname__})"
-            if declared(role.role_class, "trains_in_groups"):
-                yield f"{title} is a trainer of your own"
-            else:
-                yield f"{title} may call other roles"
+            if role.role_class is not None and not declared(role.role_class, "trains_in_groups"):
+                yield f"{_role_title(names[0], role)} may call other roles"
+
+
+def _role_title(actor: str, role: RoleBuilder) -> str:
+    """Name a resolved role for a message, as in `client1/trainer (MyTrainer)`."""
+    assert role.role_class is not None
+    return f"{actor}/{role.name} ({role.role_class.__qualname__})"
 
 
 def _is_epoch_trainer(role: RoleBuilder) -> bool:
@@ -223,7 +231,7 @@ def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Coll
             ):
                 yield f"{name} has an element that is made at the start, or saved or destructed at the end"
         elif not declared(role_class, "asks_only_pools") and not declared(role_class, "trains_in_groups"):
-            yield f"{name} ({role_class.__qualname__}) may call single clients, or listen to their events"
+            yield f"{_role_title(actor, role)} may call single clients, or listen to their events"
         elif hasattr(role_class, "why_single_clients"):
             reason = role_class.why_single_clients(role.config.options, role.impls)
             if reason:

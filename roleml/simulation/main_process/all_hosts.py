@@ -98,7 +98,7 @@ class Hosts:
         self._stopped: dict[BaseWorker | None, Stopped] = {}
         every = experiment.configs(logger.warning)
         #: the names of all actors, in the order in which they start
-        self.names = list(every)
+        self.names: Collection[str] = every.keys()
         conductor = CONDUCTOR if experiment.conducted else None
         warn_of_unmatched(experiment.devices, self.names, conductor, experiment.notes.name_of)
         #: true if the actors get their roles from the Conductor, after their start
@@ -283,7 +283,13 @@ class Hosts:
 
     def _add_remote_workers(self) -> None:
         groups = self._grouping.members
-        joining = joined_workers(self._experiment, self._broker, len(self._remote), has_groups=bool(groups))
+        joining = joined_workers(
+            self._experiment,
+            self._broker,
+            len(self._remote),
+            self._rescue.store_states,
+            hosts_trainers=bool(groups) or self._grouping.has_own_trainers,
+        )
         joined = self._stack.enter_context(joining)
         # the broker keeps the tasks of a lost group, and no later run could use their answers
         queues = [({"name": name, "roles": [ROLE]}, self._broker) for name in groups]
@@ -295,6 +301,8 @@ class Hosts:
             self._workers.append(worker)
             if groups:
                 self._rescue.add(names[0], worker)
+            else:
+                self._rescue.send_checkpoints(worker, names)
 
     def _feed(self) -> None:
         keep, wanted, logs = self._keep_metrics, self._record.is_wanted, bool(self._record.folder)

@@ -87,7 +87,7 @@ class Device:
 
 def warn_of_unmatched(
     devices: Iterable[str],
-    actors: Sequence[str],
+    actors: Collection[str],
     conductor: str | None = None,
     name_of: Callable[[str], str] = str,
 ) -> None:
@@ -118,7 +118,7 @@ def warn_of_unmatched(
 
 def warn_of_unused(
     devices: Mapping[str, Any],
-    actors: Sequence[str],
+    actors: Collection[str],
     paced: Mapping[str, Collection[str]],
     name_of: Callable[[str], str] = str,
 ) -> None:
@@ -155,7 +155,7 @@ def _pattern_with_user_names(pattern: str, name_of: Callable[[str], str]) -> str
     return "|".join(map(name_of, pattern.split("|")))
 
 
-def _actors_by_pattern(patterns: Iterable[str], actors: Sequence[str]) -> dict[str, list[str]]:
+def _actors_by_pattern(patterns: Iterable[str], actors: Collection[str]) -> dict[str, list[str]]:
     """Return for each pattern the actors that no earlier one matches."""
     found = {}
     taken = set[str]()

@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -45,14 +46,19 @@ SIMULATION = "simulation-for-workers"
 #: The interval at which a worker looks for a simulation.
 LOOK_S = 1.0
 
+#: Stores the `State` of each client at the main process, and returns when that is done.
+StoreStates = Callable[[Mapping[str, Any]], None]
+
 # in the main process
 
 
 @contextmanager
 def joined_workers(
-    experiment: Experiment, broker: str, count: int, *, has_groups: bool = False
+    experiment: Experiment, broker: str, count: int, store_states: StoreStates, *, hosts_trainers: bool
 ) -> Iterator[list[tuple[str, Line]]]:
     """Wait until `count` remote workers have joined. Yield the name of each, with its connection.
+
+    `hosts_trainers` is True if their clients only answer tasks, so that checkpoints can follow each task.
 
     Raises:
         CommandError: the broker is embedded, there is no key, or separate actors keep checkpoints.
@@ -60,7 +66,9 @@ def joined_workers(
     """
     key = _load_signing_key(broker)
     profiles = () if experiment.conducted else experiment.config["profiles"]
-    if not has_groups and any(each.get("checkpoint") is not None for each in (experiment.actor, *profiles)):
+    if not hosts_trainers and any(
+        each.get("checkpoint") is not None for each in (experiment.actor, *profiles)
+    ):
         raise CommandError("remote workers cannot keep checkpoints of separate actors; remove one of the two")
     with_defaults(experiment.config)  # imports the modules that it names
     code = {path: _source_hash(content) for path, content in own_modules(experiment.sources).items()}
@@ -75,7 +83,11 @@ def joined_workers(
         return free
 
     station = Station(
-        broker, SIMULATION, key, {"describe": lambda _: (roleml.__version__, code), "join": join}
+        broker,
+        SIMULATION,
+        key,
+        {"describe": lambda _: (roleml.__version__, code), "join": join},
+        {"store": store_states},
     )
     with station:
         joined = []
@@ -149,7 +161,10 @@ def work(broker: str, folder: Path, say: Callable[[str], object]) -> None:
             say(f"hosting {some_of(hosted_names(configs))}")
             here = [{**each, "src": source, "workdir": os.getcwd()} for each in configs]
             with TemporaryDirectory(prefix="roleml-", ignore_cleanup_errors=True) as checkpoints:
-                _serve_until_stopped(_RemoteHost(experiment, here, broker, Path(checkpoints)), line)
+                store_states = partial(station.ask, SIMULATION, "store")
+                _serve_until_stopped(
+                    _RemoteHost(experiment, here, broker, Path(checkpoints), store_states), line
+                )
         except (EOFError, BrokenPipeError) as error:
             raise MsgConnectionError("the simulation has left the broker before its end") from error
         line.close(STOP_AFTER_FAILURE_S)
@@ -195,16 +210,26 @@ def _serve_until_stopped(host: Host, line: Line) -> None:
 
 
 class _RemoteHost(Host):
-    """A host whose groups send their clients' states. `folder` has the working copies of checkpoints."""
+    """A host that sends its clients' states. `folder` has the working copies of checkpoints."""
 
     def __init__(
-        self, experiment: Experiment, configs: Sequence[Mapping[str, Any]], broker: str, folder: Path
+        self,
+        experiment: Experiment,
+        configs: Sequence[Mapping[str, Any]],
+        broker: str,
+        folder: Path,
+        store_states: StoreStates,
     ) -> None:
         self._folder = folder
-        own = [
-            {**each, CLIENTS: self._with_local_checkpoints(each[CLIENTS])} if CLIENTS in each else each
-            for each in configs
-        ]
+        self._store_states = store_states
+        self._actor_states = StateExporter(folder)
+        self._sending = threading.Lock()
+        own = []
+        for config in self._with_local_checkpoints({each["name"]: each for each in configs}).values():
+            if CLIENTS in config:
+                own.append({**config, CLIENTS: self._with_local_checkpoints(config[CLIENTS])})
+            else:
+                own.append(config)
         super().__init__(experiment, own, broker)
 
     def _with_local_checkpoints(self, clients: Configs) -> Configs:
@@ -218,10 +243,21 @@ class _RemoteHost(Host):
             checkpoint_of(self._folder, name).write_bytes(content)
 
     def build(self) -> None:
-        """Create the actors, and make each group trainer send its clients' states with its replies."""
+        """Create the actors, and make them send the states of clients with or before their answers."""
         super().build()
-        for group in filter(None, (process.group for process in self.processes.values())):
-            group.states = StateExporter(self._folder if self._experiment.actor.get("checkpoint") else None)
+        folder = self._folder if self._experiment.actor.get("checkpoint") else None
+        for name, process in self.processes.items():
+            if process.group is not None:
+                process.group.states = StateExporter(folder)
+            elif folder is not None:
+                process.before_answer = partial(self._send_checkpoint, name)
+
+    def _send_checkpoint(self, actor: str) -> None:
+        """Let the main process store the checkpoint of a separate actor, if it has changed."""
+        with self._sending:  # an older file must not overtake a newer one
+            content = self._actor_states.read_unsent_checkpoint(actor)
+            if content is not None:
+                self._store_states({actor: (content, "")})
 
     def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
         """Let a group trainer take over the clients of a lost worker, with checkpoints on this machine."""

@@ -76,11 +76,11 @@ class Rescue:
         self._hosts[group] = worker
         if isinstance(worker, RemoteWorker):
             lifeline = self._lifelines[group] = Lifeline(
-                self._store_states, partial(self._drop_failed_worker, group, worker)
+                self.store_states, partial(self._drop_failed_worker, group, worker)
             )
             self._placement.lifelines[RoleInstanceID(group, ROLE)] = lifeline
             self._ends[worker] = lifeline, Milestone()
-            self._send_checkpoints(worker, self._members[group])
+            self.send_checkpoints(worker, self._members[group])
 
     def handle_loss(self, group: str, error: WorkerEndedError) -> None:
         """Begin to move the clients of a lost group to others. Unless `is_running`, fail the run."""
@@ -108,7 +108,7 @@ class Rescue:
         else:
             self._lifelines[group].end(has_moved=False)
 
-    def _store_states(self, states: Mapping[str, Any]) -> None:
+    def store_states(self, states: Mapping[str, Any]) -> None:
         """Keep the client states of a remote reply: in checkpoint files if the run has them, or in memory.
 
         `states` maps each client to its serialised state, and to the reason why it cannot move, if any.
@@ -163,12 +163,12 @@ class Rescue:
             else:
                 with contextlib.suppress(WorkerEndedError):  # it is lost too, and they will move again
                     if isinstance(host, RemoteWorker):
-                        self._send_checkpoints(host, share)
+                        self.send_checkpoints(host, share)
                     host.ask("adopt", group, configs, states).get()
             self._members[group] = [*self._members[group], *share]
             self._placement.update(dict.fromkeys(share, RoleInstanceID(group, ROLE)))
 
-    def _send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
+    def send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
         """Send a worker the checkpoints of these clients. Raises CheckpointError if one cannot be read."""
         if self._folder is None:
             return
