@@ -97,7 +97,10 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         """Return the members of each relationship of the actor `name`, and its aliases of relationships."""
         relationships = {"manager": [MANAGER]}
         for relationship, members in (self._relationships.get(name) or {}).items():
-            relationships.setdefault(relationship, []).extend(members_of(relationship, members, name))
+            instances = members_of(relationship, members, name)
+            if relationship == "manager":
+                instances = [MANAGER, *instances]
+            relationships[relationship] = instances
         return relationships, self._links.get(name)
 
     def alike(self) -> list[list[str]]:

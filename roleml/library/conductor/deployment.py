@@ -250,9 +250,12 @@ class Deployment:
 def members_of(
     relationship: str, members: Iterable[str | RoleInstanceID] | str, actor: str
 ) -> list[RoleInstanceID]:
-    """Return the members of a relationship of an actor, as a run configuration names them."""
+    """Return the members of a relationship of an actor, as a run configuration names them.
+
+    A list of ids, which may have a million of them, is returned without a copy.
+    """
     if isinstance(members, list) and are_instance_ids(members):
-        return list(members)
+        return members
     found = []
     for member in [members] if isinstance(members, str) else members:
         if isinstance(member, RoleInstanceID):

@@ -89,9 +89,10 @@ class _Actors:
             group.pop(conductor, None)
         batch, separate, individual = groups
         self.batch = [*batch, conductor]
-        self.served = [*batch, *separate, conductor]
-        self.all = [*batch, *separate, *individual, conductor]
-        self.addresses = {**batch, **separate, **individual}
+        self.served = [*batch, *separate, conductor] if separate else self.batch
+        self.all = [*batch, *separate, *individual, conductor] if individual else self.served
+        self.addresses = batch
+        self.addresses.update(separate | individual)
 
     def match(self, among: Sequence[str], pattern: str, where: str) -> list[str]:
         found = match_actors(among, pattern)
