@@ -138,7 +138,7 @@ def groups(monkeypatch):
     """The group trainers of the runs so far."""
     found, prepare = [], GroupTrainer.prepare
     monkeypatch.setattr(GroupTrainer, "prepare", lambda self: (found.append(self), prepare(self)))
-    monkeypatch.setattr("roleml.simulation.actors.host.cores", lambda: 1)
+    monkeypatch.setattr("roleml.simulation.actors.host.cores_for_worker", lambda _: 1)
     monkeypatch.setattr(Model, "made", weakref.WeakSet())
     return found
 
