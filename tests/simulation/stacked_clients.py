@@ -14,7 +14,23 @@ from roleml.library.data.templates import XYDataset
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.planner import TrainingPlanner
 
-LAYERS = {"plain": nn.Identity, "norm": lambda: nn.BatchNorm1d(6), "dropout": nn.Dropout}
+
+class Shrinking(nn.Linear):
+    """A layer whose state dict differs from its weights."""
+
+    def state_dict(self, *args: Any, **options: Any) -> Any:
+        state = super().state_dict(*args, **options)
+        if not options["keep_vars"]:
+            state[options["prefix"] + "weight"] = 0.9 * self.weight.detach()
+        return state
+
+
+LAYERS = {
+    "shrinking": lambda: Shrinking(6, 6),
+    "plain": nn.Identity,
+    "norm": lambda: nn.BatchNorm1d(6),
+    "dropout": nn.Dropout,
+}
 
 
 class Model(SimpleTorchXYModel):

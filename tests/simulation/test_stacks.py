@@ -103,6 +103,16 @@ def test_the_weights_and_metrics_are_those_of_a_run_without_stacks(alone: list[N
     assert not alone
 
 
+@pytest.mark.parametrize(("layer", "skips_models"), [("plain", True), ("shrinking", False)])
+def test_answers_skip_the_model_only_if_it_would_return_the_same(
+    alone: list[None], layer: str, skips_models: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stand_ins: list[Any] = []
+    monkeypatch.setattr(stack_member._FinishedModel, "set_params", stand_ins.append)
+    compare(alone, model={"layer": layer}, rounds=2)
+    assert (bool(stand_ins), alone) == (skips_models, [])
+
+
 @pytest.mark.usefixtures("warm_starts")
 def test_each_worker_stacks_its_clients(alone: list[None]) -> None:
     assert not compare(alone, {"workers": 2}, model={"momentum": 0.9}).warnings

@@ -41,7 +41,7 @@ class StackMember:
         self._proximal_term = (mu, weights) if mu else None
         self._planner = training.workload.planner()
         self._plan = plan_of(self._planner, request.num_epochs, copy.deepcopy(request.options))
-        self._epoch_count = request.num_epochs
+        self._request = request
         self._epoch_before = training.epoch
         #: the metrics and the seconds of each epoch that the stack has trained
         self._results: list[tuple[dict[str, float], float]] = []
@@ -53,7 +53,9 @@ class StackMember:
     @property
     def can_continue(self) -> bool:
         """True if all epochs so far have succeeded in the stack, and the request has a further one."""
-        return self._error is None and self._open_epoch is None and len(self._results) < self._epoch_count
+        return (
+            self._error is None and self._open_epoch is None and len(self._results) < self._request.num_epochs
+        )
 
     def begin_epoch(self, stack_size: int) -> Epoch | None:
         """Read the next epoch's batches, with the random numbers that they have without a stack.
@@ -109,12 +111,31 @@ class StackMember:
             finally:
                 training.finish_stacked_epochs = None
 
+    def finished_params(self) -> dict[str, Any] | None:
+        """Return the stack's values for the weights in the request, or None if the task needs a model.
+
+        It needs one for remaining epochs, an algorithm, steps for updates, or any state beside these weights.
+        """
+        request = self._request
+        if self._training.finish_stacked_epochs is None or not 0 < len(self._results) == request.num_epochs:
+            return None
+        if request.algorithm or request.updates or self._weights.state or not self._training.passes.samples:
+            return None
+        values = self._weights.values
+        if values.keys() != {f"module.{name}" for name in request.update}:
+            return None
+        return {name: values[f"module.{name}"].contiguous() for name in request.update}
+
+    def answer_without_model(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Report the stack's epochs, and return the client's answer with its `finished_params`."""
+        return self._training.answer(_FinishedModel(params), self._training.workload.dataset(), self._request)
+
     def _finish_epochs(self, model: Any, prefix: str) -> dict[str, Any]:
         """Give the model the stack's result, and train the remaining epochs. Return the last metrics."""
         training = self._training
         training.finish_stacked_epochs = None
         metrics: dict[str, Any] = {}
-        if self._results:
+        if self._results and not isinstance(model, _FinishedModel):
             self._weights.write(model)
         for result, seconds in self._results:
             training.epoch += 1
@@ -127,6 +148,19 @@ class StackMember:
         for options in self._plan:
             metrics = training.run_epoch(model, self._data, self._planner, options, prefix)
         return metrics
+
+
+class _FinishedModel:
+    """A stand-in for a model whose training is over, so that it only has to return its parameters."""
+
+    def __init__(self, params: dict[str, Any]) -> None:
+        self._params = params
+
+    def get_params(self) -> dict[str, Any]:
+        return self._params
+
+    def set_params(self, params: Any) -> None:
+        """Ignore the parameters of the request, from which the stack has started."""
 
 
 class _PrefetchedBatches:

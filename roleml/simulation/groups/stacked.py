@@ -26,6 +26,7 @@ from roleml.library.data.counting import count_samples
 from roleml.library.rounds.local_training import Request
 from roleml.shared.accounting.scopes import current_scope
 from roleml.simulation.groups.roster import ClientRecord, Roster
+from roleml.simulation.groups.stack_answers import StackAnswers
 from roleml.simulation.groups.stack_member import StackMember, warn_not_stacked
 from roleml.simulation.groups.tasks import ClientTask, MarkBusy, has_stored_answer, run_task, training_for
 from roleml.simulation.groups.training import ClientTraining
@@ -55,6 +56,7 @@ class StackTrainer:
         self._roster = roster
         self._mark_busy = mark_busy
         self._size = size
+        self._answers = StackAnswers(mark_busy)
         self._training = threading.Lock()
         self._last_algorithm: dict[str, Any] = {}
         self._last_mu: float | None = None
@@ -84,7 +86,7 @@ class StackTrainer:
         if member is None:
             return run_task(client, task, self._mark_busy)
         with member.providing_epochs():
-            return run_task(client, task, self._mark_busy)
+            return self._answers.run_task(client, task, member)
 
     @cached_property
     def _stacker(self) -> Stacker:

@@ -58,8 +58,13 @@ def has_stored_answer(client: ClientRecord, task: ClientTask) -> bool:
     return client.checkpoints is not None and client.checkpoints.has_done(name)
 
 
-def run_task(client: ClientRecord, task: ClientTask, mark_busy: MarkBusy) -> tuple[Any, int]:
-    """Return a client's answer to a task, and its payload bytes. Raises what the client's actor would."""
+def run_task(
+    client: ClientRecord, task: ClientTask, mark_busy: MarkBusy, shortcut: Callable[[], Any] | None = None
+) -> tuple[Any, int]:
+    """Return a client's answer to a task, and its payload bytes. Raises what the client's actor would.
+
+    A `shortcut` returns the answer in place of the training's method.
+    """
     training = training_for(client, task)
     role_name = task.target.instance_name
     role_class = training.workload.blueprint.role_class
@@ -71,7 +76,10 @@ def run_task(client: ClientRecord, task: ClientTask, mark_busy: MarkBusy) -> tup
     traffic.request_bytes += task.request_bytes
     with mark_busy(training), training.lock, client.stats.handling(role_name, task.channel) as began_s:
         try:
-            answer = _call_method(client, training, method_name, task)
+            if shortcut is None:
+                answer = _call_method(client, training, method_name, task)
+            else:
+                answer = shortcut()
         except (Exception, SystemExit) as error:  # the user's code may raise anything
             raise record_failure(client.stats, task.target, task.channel, error) from error
         client.stats.done(role_name, task.channel, began_s)
