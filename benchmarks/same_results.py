@@ -28,9 +28,15 @@ Values = dict[str, str]
 Record = dict[str, Values]
 
 DIFFERENCES_SHOWN_PER_RUN = 5
+#: the ways to host the clients, which must all give the same results
+HOSTING: dict[str, dict[str, Any]] = {
+    "default": {},
+    "workers": {"workers": 2},
+    "separate-actors": {"separate_actors": True},
+}
 
 
-def record_runs(pattern: str) -> Record:
+def record_runs(pattern: str, hosting: str = "default") -> Record:
     """Carry out the runs whose names match a pattern such as `trees/*`, in a temporary folder."""
     import recorded_runs  # imports torch, which a comparison does not need
 
@@ -47,10 +53,17 @@ def record_runs(pattern: str) -> Record:
             recorded_runs.write_data_files()
             for number, name in enumerate(names, start=1):
                 print(f"{number}/{len(names)} {name}", flush=True)
-                record[name] = record_run(all_runs[name])
+                record[name] = record_run(with_hosting(all_runs[name], hosting))
         finally:
             os.chdir(first_folder)
     return record
+
+
+def with_hosting(options: Mapping[str, Any], hosting: str) -> Mapping[str, Any]:
+    """Add one of `HOSTING` to a run's options. Statistics, stacks and the virtual clock keep their own."""
+    if "model" not in options or "stack" in options or "clock" in options:
+        return options
+    return {**options, **HOSTING[hosting]}
 
 
 def record_run(options: Mapping[str, Any]) -> Values:
@@ -151,6 +164,7 @@ def main(command_line: list[str] | None = None) -> int:
     recording = commands.add_parser("record", help="carry out the runs, and write their results to a file")
     recording.add_argument("file", type=Path)
     recording.add_argument("--only", default="*", metavar="PATTERN", help="the runs, such as 'trees/*'")
+    recording.add_argument("--hosting", choices=HOSTING, default="default", help="where the clients run")
     comparing = commands.add_parser("compare", help="list the differences; exit with 1 if there are any")
     comparing.add_argument("before", type=Path)
     comparing.add_argument("after", type=Path)
@@ -159,7 +173,7 @@ def main(command_line: list[str] | None = None) -> int:
     if arguments.command == "compare":
         return compare_files(arguments.before, arguments.after)
     arguments.file.parent.mkdir(parents=True, exist_ok=True)
-    record = record_runs(arguments.only)
+    record = record_runs(arguments.only, arguments.hosting)
     arguments.file.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
     return 0
 

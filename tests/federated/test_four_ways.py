@@ -1,10 +1,13 @@
 """Varied modules, each trained by a plain loop, by separate actors, by the group trainer and in a stack.
 
-The loop takes from RoleML only the samples of each client, and the seed of each epoch.
+Group trainers run in this process, and in two workers. The loop takes from RoleML only the samples of each
+client, and the seed of each epoch.
 """
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -15,9 +18,11 @@ from roleml import federated
 from roleml.core.actor import rng_state
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
+from roleml.library.models.torch import training_steps
 from roleml.library.rounds.local_training import LocalTrainer
 from roleml.simulation.groups import lending
 from tests.federated.varied_modules import CLASSES, EXAMPLES, FEATURES, WORDS, Example
+from tests.programs import ROOT
 
 CLIENTS, ROUNDS, EPOCHS, BATCH, LR, SAMPLES = 3, 2, 2, 8, 0.1, 66
 
@@ -80,13 +85,34 @@ def simulate(example: Example, **options: Any) -> federated.Trained:
     )
 
 
+def save_weights_of_workers() -> None:
+    weights = {name: simulate(example, workers=2).model.state_dict() for name, example in EXAMPLES.items()}
+    torch.save(weights, "weights.pt")
+
+
+@pytest.fixture(scope="module")
+def weights_of_workers(tmp_path_factory: pytest.TempPathFactory) -> Any:
+    """Train all examples with workers, in a new process. This one has threads, so it cannot fork them."""
+    folder = tmp_path_factory.mktemp("workers")
+    program = (
+        f"import sys; sys.path.insert(0, {str(ROOT)!r}); "
+        "from tests.federated.test_four_ways import save_weights_of_workers; save_weights_of_workers()"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=folder, check=True)
+    return torch.load(folder / "weights.pt")
+
+
+@pytest.mark.timeout(900)  # the first test waits for the workers of all examples
 @pytest.mark.filterwarnings("ignore:`torch.nn.utils.weight_norm` is deprecated")
 @pytest.mark.filterwarnings("ignore:There is a performance drop")  # `vmap` loops over the clients of a bag
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_all_ways_give_the_same_weights_or_say_why_not(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_ways_give_the_same_weights_or_say_why_not(
+    name: str, weights_of_workers: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     example = EXAMPLES[name]
     logged_warnings.clear()
     monkeypatch.setattr(lending, "COMPARED", 1)  # so that these few clients share a model
+    monkeypatch.setattr(training_steps, "SHORTEST_FORWARD_S", 0)  # and lend each other the generators
 
     separate = simulate(example, separate_actors=True)
     weights = separate.model.state_dict()
@@ -98,6 +124,7 @@ def test_all_ways_give_the_same_weights_or_say_why_not(name: str, monkeypatch: p
     grouped = simulate(example)
     assert "one for each client" not in str(grouped)
     torch.testing.assert_close(grouped.model.state_dict(), weights, rtol=0, atol=0)
+    torch.testing.assert_close(weights_of_workers[name], weights, rtol=0, atol=0)
 
     if example.obstacle is not None:
         with pytest.raises(ConfigError, match=f"'stack' has no effect, since .*{example.obstacle}"):

@@ -12,6 +12,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 from torch.nn.utils import parametrizations, prune
+from torch.utils.checkpoint import checkpoint
 
 FEATURES, WIDTH, CLASSES, WORDS = 6, 8, 3, 11
 
@@ -69,18 +70,25 @@ def convolution() -> nn.Module:
 
 
 class Attention(Net):
-    def __init__(self) -> None:
+    def __init__(self, dropout: float = 0.0) -> None:
         super().__init__()
-        self.block = nn.TransformerEncoderLayer(4, 2, 8, dropout=0.0, batch_first=True)
+        self.block = nn.TransformerEncoderLayer(4, 2, 8, dropout=dropout, batch_first=True)
 
     def between(self, features: torch.Tensor) -> torch.Tensor:
         return self.block(features.unflatten(1, (2, 4))).flatten(1)
 
 
+class Checkpointed(Net):
+    """A network whose backward pass repeats its dropout."""
+
+    def between(self, features: torch.Tensor) -> Any:
+        return checkpoint(functional.dropout, features, 0.5, self.training, use_reentrant=False)
+
+
 class Recurrent(Net):
-    def __init__(self) -> None:
+    def __init__(self, **options: Any) -> None:
         super().__init__()
-        self.memory = nn.LSTM(4, 4, batch_first=True)
+        self.memory = nn.LSTM(4, 4, batch_first=True, **options)
 
     def between(self, features: torch.Tensor) -> torch.Tensor:
         return self.memory(features.unflatten(1, (2, 4)))[0].flatten(1)
@@ -367,6 +375,9 @@ EXAMPLES = {
     "wrong vmap rule": Example(lambda: WithFunction(ReversalWithWrongRule), "the gradient of body.weight"),
     "classic autograd function": Example(lambda: WithFunction(ClassicReversal), "torch cannot stack"),
     "dropout": Example(lambda: around(nn.Dropout()), "draws random numbers"),
+    "attention with dropout": Example(lambda: Attention(0.1), "draws random numbers"),
+    "lstm with dropout": Example(lambda: Recurrent(num_layers=2, dropout=0.3), "draws random numbers"),
+    "checkpoint with dropout": Example(Checkpointed, "draws random numbers"),
     "numpy's random numbers": Example(NumpyNoise, "draws random numbers"),
     "python's random numbers": Example(RarelySkips, "draws random numbers"),
     "counter in an attribute": Example(WarmUpInAttribute, "changes attributes"),

@@ -16,6 +16,8 @@ from roleml.library.data.folder_layout import folders_in
 T = TypeVar("T")
 
 _MAX_RESULTS = 4
+#: the types that a key has by value; the check for the last one is the slowest
+_SCALARS = (type(None), str, bytes, int, float, os.PathLike)
 #: the number of paths that are checked for changes on each use of a result
 _PATHS_CHECKED_ON_EACH_USE = 100
 #: the minimum time between two checks of all paths
@@ -87,10 +89,10 @@ def _cache_key(value: Any) -> Hashable:
 
     Scalars, paths, dicts and lists of up to 10,000 items count by content, and all else by identity.
     """
-    if isinstance(value, str | bytes | int | float | os.PathLike | None):
+    if isinstance(value, _SCALARS):
         return type(value), value
     if isinstance(value, dict):
-        return tuple((name, _cache_key(item)) for name, item in value.items())
+        return tuple(zip(value, map(_cache_key, value.values()), strict=True))
     if isinstance(value, list | tuple) and len(value) <= 10_000:
         return tuple(map(_cache_key, value))
     return id(value)

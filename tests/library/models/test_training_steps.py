@@ -1,4 +1,5 @@
 """A training that lends out the random generators has the bits of a plain, seeded loop."""
+
 from __future__ import annotations
 
 import copy
