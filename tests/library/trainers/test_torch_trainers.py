@@ -16,6 +16,7 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 import roleml.essentials as rml
+from roleml.library.data.data import batches
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.rounds import seeding
 from roleml.library.trainers.dp_sgd import check_model, train_privately
@@ -217,3 +218,16 @@ def test_a_private_step_ignores_old_gradients_and_leaves_the_module_as_it_was() 
     (cancellation := Cancellation(("a", "x"), ("b", "y"), "train", "")).cancel()
     with cancellation.here(), pytest.raises(rml.TaskCancelledError):
         train_privately(trained, records, 1, 5, 1e-9)
+
+
+def test_random_transforms_follow_the_seed_after_a_training_without_them() -> None:
+    role: Any = SimpleNamespace(id="a", ctx=SimpleNamespace(seed=1, seeded=True))
+    samples = np.ones((20, 8), np.float32), np.arange(20) % 2
+
+    def first_batch(**options: Any) -> Any:
+        data = batches(samples, normalize=False, **options)
+        with seeding.seeded_training(role, 0, nn.Identity(), data):
+            return next(iter(data))[0].tolist()
+
+    plain = first_batch()
+    assert first_batch(augment=[nn.Dropout()]) == first_batch(augment=[nn.Dropout()]) != plain
