@@ -224,7 +224,7 @@ class _RemoteHost(Host):
         self._store_states = store_states
         self._actor_states = StateExporter(folder)
         self._sending = threading.Lock()
-        own = []
+        own: list[Mapping[str, Any]] = []
         for config in self._with_local_checkpoints({each["name"]: each for each in configs}).values():
             if CLIENTS in config:
                 own.append({**config, CLIENTS: self._with_local_checkpoints(config[CLIENTS])})
