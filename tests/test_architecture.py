@@ -93,6 +93,7 @@ TIME_OF_DAY = {
     "roleml/messaging/signing.py",
     "roleml/runs/compat.py",
     "roleml/runs/tracking.py",
+    "roleml/simulation/actors/restartable.py",
     "roleml/scripts/runner/recipes/measurement/base.py",
 }
 

@@ -68,8 +68,8 @@ class Host:
         self._configs = configs
         self._broker = broker
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
-        self._undo: Callable[[], object] = lambda: None
-        self._collects = False
+        self._restore_thread_counts: Callable[[], object] = lambda: None
+        self._was_gc_enabled = False
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -78,9 +78,9 @@ class Host:
         self._feed = Feed()
         self._limit = TaskLimit(lambda: self._feed.tasks_ended)
         self._feeds_logs = False
-        self._chosen: Mapping[str, str] = {}
+        self._dormant_names: Mapping[str, str] = {}
         self._all_configs: Mapping[str, Mapping[str, Any]] = {}
-        self._dormant = DormantActors({}, {}, self._make_late)
+        self._dormant = DormantActors({}, {}, self._build_dormant)
 
     @cached_property
     def _timeline(self) -> Timeline:
@@ -89,30 +89,36 @@ class Host:
 
     def add_dormant(self, chosen: Mapping[str, str], configs: Mapping[str, Mapping[str, Any]]) -> None:
         """Also host the actors that `choose_dormant` has chosen. Call this first."""
-        self._chosen, self._all_configs = chosen, configs
+        self._dormant_names = chosen
+        self._all_configs = configs
 
     def feed(self, keep: bool, pass_on: bool, logs: bool) -> None:
-        """Choose whether to `keep` metrics in memory, and to `pass_on` metrics and warnings to `logged`.
+        """Choose where metrics and logs go. Call this before :meth:`build`.
+
+        With `keep`, metrics stay in memory. With `pass_on`, the callback `logged` gets metrics and warnings.
 
         With `logs`, it also gets the level INFO after :meth:`begin`, but nothing of `log_remote: false`.
         The actors then record their accounts, too.
         """
-        self._feed.keeps_metrics, self._feeds_logs = keep, logs
+        self._feed.keeps_metrics = keep
+        self._feeds_logs = logs
         if logs:
-            self._feed.recorded_actors = len(self._configs) + len(self._chosen)
+            self._feed.recorded_actors = len(self._configs) + len(self._dormant_names)
         if pass_on:
             names: dict[str, bool] = {}
             for each in self._configs:
                 names |= dict.fromkeys(
                     [each["name"], *each.get(CLIENTS, ())], not logs or each.get("log_remote", True)
                 )
-            self._feed.open(self.logged, names | {name: names[first] for name, first in self._chosen.items()})
+            self._feed.open(
+                self.logged, names | {name: names[first] for name, first in self._dormant_names.items()}
+            )
 
     def measure(self, config: Mapping[str, Any] | None = None) -> int:
         """Import the classes of an actor, by default the first, and return this process's memory in bytes."""
         builder = ActorBuilder()
         with contextlib.suppress(ConfigError):  # the deployment will report it
-            builder.load_config(_typical(config or self._configs[0]))
+            builder.load_config(_ordinary_config(config or self._configs[0]))
             builder.check()
         return own_bytes()
 
@@ -122,12 +128,13 @@ class Host:
         Garbage is not collected until :meth:`begin`. The actors remain until the end, and searching thousands
         of them again and again takes as long as their deployment.
         """
-        self._collects = gc.isenabled()
+        self._was_gc_enabled = gc.isenabled()
         gc.disable()
         experiment = self._experiment
-        for config in {
-            tuple(each.get("roles") or ()): each for each in map(_typical, self._configs)
-        }.values():
+        config_by_roles = {
+            tuple(config.get("roles") or ()): config for config in map(_ordinary_config, self._configs)
+        }
+        for config in config_by_roles.values():
             named = {key: config[key] for key in config.keys() - {"contacts", "relationships"}}
             with_defaults({"profiles": [named]})  # imports NumPy and torch if they are used, to seed them
         for config in self._configs:
@@ -137,19 +144,20 @@ class Host:
             device = device_of(name, experiment.devices, experiment.seed)
             if name == CONDUCTOR and experiment.conducted:  # after its crash, the run would never end
                 device = replace(device, running=ALWAYS)
-            with _named(next(iter(config.get(CLIENTS, [name])))):
+            with _naming_actor_in_errors(next(iter(config.get(CLIENTS, [name])))):
                 process = SimulatedProcess(
                     config, self._broker, device, self._timeline, self._idle, self._feed
                 )
             if process.group and experiment.stack > 1:
                 process.group.use_stacks(experiment.stack)
-            process.when_returned(partial(self._returned, name))
+            process.when_returned(partial(self._report_end_of_run, name))
             self.processes[name] = process
-        if self._chosen:
-            self._dormant = DormantActors(self._chosen, self.processes, self._make_late)
+        if self._dormant_names:
+            self._dormant = DormantActors(self._dormant_names, self.processes, self._build_dormant)
             broker_at(self._broker).dormant = self._dormant
 
-    def _make_late(self, name: str, first: SimulatedProcess) -> SimulatedProcess:
+    def _build_dormant(self, name: str, first: SimulatedProcess) -> SimulatedProcess:
+        """Build a dormant actor during the run. `first` is an existing actor with the same roles."""
         device = device_of(name, self._experiment.devices, self._experiment.seed)
         return SimulatedProcess(
             self._all_configs[name],
@@ -162,28 +170,35 @@ class Host:
         )
 
     @property
-    def _made(self) -> dict[str, SimulatedProcess]:
+    def _built_processes(self) -> dict[str, SimulatedProcess]:
+        """The actors that exist, by name: those built at the start, and the dormant ones that were woken."""
         return self.processes | self._dormant.woken
 
-    def _of_each(self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
-        """Describe the roles of all actors but groups. For a dormant one, the first of its kind is asked."""
-        waiting, made = self._dormant.waiting.copy(), dict[str, T]()
-        for name, process in self._made.items():
+    def _describe_roles(self, describe: Callable[[Mapping[str, type[Role]]], T]) -> dict[str, T]:
+        """Apply `describe` to the role classes of each actor but the groups. Return the results by name.
+
+        A dormant actor gets the result of the first actor with the same roles.
+        """
+        waiting = self._dormant.waiting.copy()
+        made = dict[str, T]()
+        for name, process in self._built_processes.items():
             if process.group is None:
                 made[name] = describe({key: type(role) for key, role in process.actor.roles.items()})
-        return {name: made[first] for name, first in waiting.items()} | made if waiting else made
+        if waiting:
+            return {name: made[first] for name, first in waiting.items()} | made
+        return made
 
     def adopt(
         self, group: str, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]
     ) -> None:
-        """Let a group take over the clients of a lost one: see `GroupTrainer.adopt`."""
+        """Let the trainer `group` take over the clients of a lost worker, with their saved `states`."""
         trainer = self.processes[group].group
         assert trainer is not None
         self._feed.add_like(group, configs)
         trainer.adopt(configs, states)
 
     def start(self, names: Collection[str]) -> None:
-        """Start those of these actors that are here, in order."""
+        """Start those of the named actors that this host has, in the order of their configurations."""
         for name, process in self.processes.items():
             if name in names:
                 process.start()
@@ -196,8 +211,8 @@ class Host:
         if self._feeds_logs:
             self._feed.include_info()
         gc.freeze()
-        self._collect()
-        self._undo = _compute_in_one_thread()
+        self._resume_garbage_collection()
+        self._restore_thread_counts = _compute_in_one_thread()
         if self._experiment.clock == "virtual":  # one task runs at a time, and a resumed run keeps its time
             self._timeline.begin(0.0)
         else:
@@ -215,12 +230,15 @@ class Host:
 
         They share `timeout_s`. If one uses it up, each of the others still has a moment.
         """
-        end_s, least_s = time.monotonic() + timeout_s, min(timeout_s, LEAST_STOP_S)
+        end_s = time.monotonic() + timeout_s
+        least_s = min(timeout_s, LEAST_STOP_S)
 
         def stop(process: SimulatedProcess) -> None:
+            """Stop one actor within the rest of the shared timeout."""
             process.stop(max(least_s, end_s - time.monotonic()))
 
         def stop_woken() -> None:
+            """Wake no more dormant actors, and stop those that were woken."""
             self._dormant.close()
             if (broker := broker_at(self._broker)).dormant is self._dormant:
                 broker.dormant = None
@@ -228,7 +246,7 @@ class Host:
                 for process in self._dormant.woken.values():
                     woken.callback(stop, process)
 
-        first = next(iter(self._chosen.values()), None)
+        first = next(iter(self._dormant_names.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
             steps.callback(self._restore_process_settings)
             steps.callback(self._idle.close)
@@ -243,29 +261,33 @@ class Host:
 
     def unwritten(self) -> list[str]:
         """Return a sentence for each element that has a destination, and is not written to it yet."""
-        return [text for process in self._made.values() for text in unwritten(process.actor)]
+        return [text for process in self._built_processes.values() for text in unwritten(process.actor)]
 
     def _restore_process_settings(self) -> None:
+        """Undo the changes of :meth:`begin` to the task limit, the garbage collector and thread counts."""
         self._limit.end()
         gc.unfreeze()
-        self._collect()
-        self._undo()
+        self._resume_garbage_collection()
+        self._restore_thread_counts()
 
-    def _collect(self) -> None:
-        if self._collects:
+    def _resume_garbage_collection(self) -> None:
+        """Enable the garbage collector again, if it was enabled before :meth:`build`."""
+        if self._was_gc_enabled:
             gc.enable()
 
     def sent(self) -> Sent:
         """Return the number and size of the messages that the actors have sent."""
-        return total(process.sent for process in self._made.values())
+        return total(process.sent for process in self._built_processes.values())
 
     def metrics(self) -> list[Entry]:
         """Return the metrics that the roles have logged."""
-        return [entry for process in self._made.values() for entry in process.metrics]
+        return [entry for process in self._built_processes.values() for entry in process.metrics]
 
     def sources(self) -> list[RoleInstanceID]:
         """Return the roles that can log metrics."""
-        logging = self._of_each(lambda roles: [name for name, it in roles.items() if METRICS in it.events])
+        logging = self._describe_roles(
+            lambda roles: [name for name, it in roles.items() if METRICS in it.events]
+        )
         sources = [RoleInstanceID(name, role) for name, roles in logging.items() for role in roles]
         for process in self.processes.values():
             if process.group is not None:
@@ -274,7 +296,7 @@ class Host:
 
     @property
     def work_done(self) -> int:
-        """A number that rises while the application gets anywhere."""
+        """The number of finished handlers and logged metrics. If it stops rising, the run is stuck."""
         return self._feed.work_done
 
     def busy(self) -> set[str]:
@@ -283,19 +305,24 @@ class Host:
 
     def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:
         """Return the report of each actor that is not dormant, or of those that have one of these names."""
-        wanted = (each for name, each in self._made.items() if names is None or name in names)
+        wanted = (each for name, each in self._built_processes.items() if names is None or name in names)
         return {name: report for each in wanted for name, report in each.reports().items()}
 
     def accounts(self, known: Mapping[str, Mapping[str, int]]) -> list[dict[str, Any]]:
-        """Export the accounts that have any content, without the `known` entries: see `AccountFiles`."""
+        """Export each actor's log of calls and bytes, without the entries that the record has already.
+
+        `known` has the numbers of those entries: see `AccountFiles`.
+        """
         exports = (
-            each for name, process in self._made.items() for each in process.accounts(known.get(name, {}))
+            each
+            for name, process in self._built_processes.items()
+            for each in process.accounts(known.get(name, {}))
         )
         return [export for export in exports if export["count"] or export["partners"]]
 
     def paced(self) -> dict[str, set[str]]:
         """Return the channels whose handlers have run, for the actors whose devices slow them."""
-        return {name: each.paced.copy() for name, each in self._made.items() if each.paced}
+        return {name: each.paced.copy() for name, each in self._built_processes.items() if each.paced}
 
     def warnings(self) -> list[str]:
         """Return the different warnings that this process has logged in this run."""
@@ -303,24 +330,27 @@ class Host:
 
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
-        return self._of_each(
+        return self._describe_roles(
             lambda roles: {
                 role: issubclass(it, Runnable) for role, it in roles.items() if not issubclass(it, NativeRole)
             }
         )
 
-    def _returned(self, name: str, role: str, error: BaseException | None) -> None:
+    def _report_end_of_run(self, name: str, role: str, error: BaseException | None) -> None:
+        """Tell the current callback `returned` that `run()` of a role has ended."""
         self.returned(name, role, error)
 
 
-def _typical(config: Mapping[str, Any]) -> Mapping[str, Any]:
+def _ordinary_config(config: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a configuration as a user would write it. For a group, it is that of its first client."""
     clients = config.get(CLIENTS)
-    return clients[next(iter(clients))] if clients else {key: config[key] for key in config if key != GROUPS}
+    if clients:
+        return clients[next(iter(clients))]
+    return {key: config[key] for key in config if key != GROUPS}
 
 
 @contextlib.contextmanager
-def _named(actor: str) -> Iterator[None]:
+def _naming_actor_in_errors(actor: str) -> Iterator[None]:
     """Add the actor's name to the errors of its configuration."""
     try:
         yield
@@ -339,7 +369,8 @@ def _compute_in_one_thread() -> Callable[[], object]:
     undo = contextlib.ExitStack()
     if "OMP_NUM_THREADS" in os.environ:
         return undo.close
-    if (threadpoolctl := sys.modules.get("threadpoolctl")) is not None:  # installed with scikit-learn
+    threadpoolctl = sys.modules.get("threadpoolctl")
+    if threadpoolctl is not None:  # installed with scikit-learn
         undo.enter_context(threadpoolctl.threadpool_limits(1, user_api="blas"))
     undo.callback(use_one_thread_of_torch())
     return undo.close

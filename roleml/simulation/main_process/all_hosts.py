@@ -54,7 +54,7 @@ BROKEN_OFF_S = 0.1
 
 
 @contextmanager
-def _without_collection() -> Iterator[None]:
+def _garbage_collection_paused() -> Iterator[None]:
     """Pause the garbage collector, which would search the names of a million clients again and again."""
     was_enabled = gc.isenabled()
     gc.disable()
@@ -73,7 +73,7 @@ class Hosts:
     The exit raises OSError if an element, such as the model, cannot be written to its destination.
     """
 
-    @_without_collection()
+    @_garbage_collection_paused()
     def __init__(
         self,
         experiment: Experiment,
@@ -83,6 +83,7 @@ class Hosts:
         keep_metrics: bool = True,
         stop_gracefully: bool = False,
     ) -> None:
+        """Decide which process hosts each actor. Nothing is started or built yet."""
         self._stop_gracefully = stop_gracefully
         self._record = record or Record(None)
         self._keep_metrics = keep_metrics
@@ -106,51 +107,48 @@ class Hosts:
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         grouping = self._grouping = choose_groups(experiment, every, broker)
         if experiment.stack > 1 and not grouping.members:
-            reason = grouping.objection or (
-                "of the option 'separate_actors'"
-                if experiment.separate_actors
-                else "no group trainer stands for them"
-            )
-            logger.warning("clients are trained one after the other, as separate actors, because %s", reason)
-        dormant = (
-            choose_dormant(experiment, every) if all_here and not (self.bare or grouping.members) else {}
-        )
+            _warn_of_unused_stack(experiment, grouping.objection)
+        dormant = {}
+        if all_here and not self.bare and not grouping.members:
+            dormant = choose_dormant(experiment, every)
         configs = self._configs = {
-            each["name"]: _from_here(each) for each in grouping.actor_configs(every, dormant)
+            each["name"]: _with_absolute_folders(each) for each in grouping.actor_configs(every, dormant)
         }
         shares = divide_among_workers(configs, experiment.workers + experiment.remote_workers)
-        self._remote = shares[: experiment.remote_workers]
-        self._moved = shares[experiment.remote_workers :] if experiment.workers > 1 else []
+        self._remote_shares = shares[: experiment.remote_workers]
+        self._local_shares = shares[experiment.remote_workers :] if experiment.workers > 1 else []
         if self.bare:
             configs = self._configs = {name: experiment.actor_config(name) for name in configs}
-        self._away = set(chain.from_iterable(self._moved + self._remote))
+        self._in_workers = set(chain.from_iterable(self._local_shares + self._remote_shares))
         grouping.trainers.away = [
-            RoleInstanceID(name, ROLE) for name in grouping.members if name in self._away
+            RoleInstanceID(name, ROLE) for name in grouping.members if name in self._in_workers
         ]
         #: the actors of this process
-        here = [config for name, config in configs.items() if name not in self._away]
+        here = [config for name, config in configs.items() if name not in self._in_workers]
         self.here = Host(experiment, here, broker)
         self.here.add_dormant(dormant, every)
-        self.here.returned, self.here.logged = self._returned, self._logged
-        self._rescue = Rescue(experiment, grouping, every, self.here, self._end)
+        self.here.returned = self._report_end_of_run
+        self.here.logged = self._record_item
+        self._rescue = Rescue(experiment, grouping, every, self.here, self._fail_run)
         #: the metrics of remote workers, which would be lost with them
         self._remote_metrics: list[Entry] = []
 
     def __enter__(self) -> Hosts:
+        """Start the workers, and build all actors without starting them."""
         for text in self.here.warnings():  # those about the configuration
             self._record.tracker.warn(text)
         try:
-            if self._moved:
+            if self._local_shares:
                 self._stack.enter_context(_shared_data())
                 self._add_local_workers()
-            if self._remote:
+            if self._remote_shares:
                 self._add_remote_workers()
-            self._feed()
-            self._everywhere("build")
+            self._connect_feeds()
+            self._call_all_hosts("build")
             if self._why_not_forked is not None:  # building has configured the log
                 logger.info("the workers are new interpreters, not forks, since %s", self._why_not_forked)
         except BaseException as error:
-            self._stop(failed=True)
+            self._stop_all(failed=True)
             if isinstance(error, Exception):
                 add_frames(error)
             raise
@@ -159,35 +157,37 @@ class Hosts:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Complete the record as far as possible, and stop all actors and workers."""
         try:
             self._record.stop_watching()
             if error is None:
                 for worker in self._workers:  # it may end while it writes them
-                    with self._unless_moved(worker):
-                        unwritten, warnings = worker.ask("unwritten"), worker.ask("warnings")
+                    with self._tolerating_failover(worker):
+                        unwritten = worker.ask("unwritten")
+                        warnings = worker.ask("warnings")
                         self._stopped[worker] = Stopped(unwritten.get(), warnings.get())
                 if self._experiment.devices:
-                    paced = _merged(self._everywhere("paced"))
+                    paced = _merge_by_actor(self._call_all_hosts("paced"))
                     warn_of_unused(
                         self._experiment.devices, self.names, paced, self._experiment.notes.name_of
                     )
-                reports = self._everywhere("reports") if self._record.folder else []
-                self._record.add_accounts(lambda known: chain(*self._everywhere("accounts", known)))
-                self._record.finish(self._grouping.without_groups(_merged(reports)))
+                reports = self._call_all_hosts("reports") if self._record.folder else []
+                self._record.add_accounts(lambda known: chain(*self._call_all_hosts("accounts", known)))
+                self._record.finish(self._grouping.without_groups(_merge_by_actor(reports)))
             elif isinstance(error, Exception):
                 add_frames(error)
-                self._survey()
+                self._record_reports()
                 self._record.show()
             else:  # an interruption must not wait for workers
                 self._record.add_accounts(self.here.accounts)
         finally:
-            self._stop(failed=error is not None)
+            self._stop_all(failed=error is not None)
         if error is None:
             require_written(text for each in self._stopped.values() for text in each.unwritten)
 
     def start(self) -> None:
         """Start all actors in order. Successive actors in different workers start at the same time."""
-        for away, names in groupby(self._configs, self._away.__contains__):
+        for away, names in groupby(self._configs, self._in_workers.__contains__):
             hosted = set(names)
             if away:
                 for answer in [worker.ask("start", hosted) for worker in self._workers]:
@@ -196,15 +196,16 @@ class Hosts:
                 self.here.start(hosted)
 
     def begin(self) -> None:
-        """Start the time of the simulated devices, and that of the record."""
+        """Start the clock of the simulated devices everywhere, and begin to record and show progress."""
         if self._record.on_progress is not None:
-            for source in (sources := list(chain.from_iterable(self._everywhere("sources")))):
+            sources = list(chain.from_iterable(self._call_all_hosts("sources")))
+            for source in sources:
                 self._record.tracker.expect(source)
             self._record.tracker.set_actors([actor for actor, _ in sources] or self.names)
-        self._everywhere("begin", time.monotonic())
+        self._call_all_hosts("begin", time.monotonic())
         self._rescue.is_running = not self._lost.done()
         if self._record.is_wanted:
-            self._record.begin(len(self.names), self._survey, self._look)
+            self._record.begin(len(self.names), self._record_reports, self._update_busy_actors)
 
     @property
     def grouped_role_count(self) -> int:
@@ -218,27 +219,27 @@ class Hosts:
 
     def sent(self) -> Sent:
         """Return the number and size of the messages that all actors have sent."""
-        return total(self._everywhere("sent"))
+        return total(self._call_all_hosts("sent"))
 
     def metrics(self) -> list[Entry]:
         """Return the metrics that all roles have logged."""
-        return list(chain(*self._everywhere("metrics"), self._remote_metrics))
+        return list(chain(*self._call_all_hosts("metrics"), self._remote_metrics))
 
     def warnings(self) -> list[str]:
         """Return the different warnings of this run. After the exit, that includes the stop."""
         stopped = [self._stopped[each].warnings for each in (None, *self._workers) if each in self._stopped]
-        return list(dict.fromkeys(chain.from_iterable(stopped or self._everywhere("warnings"))))
+        return list(dict.fromkeys(chain.from_iterable(stopped or self._call_all_hosts("warnings"))))
 
     def reports_of(self, names: Collection[str]) -> dict[str, Report]:
         """Return the reports of these actors."""
-        return _merged(self._everywhere("reports", set(names)))
+        return _merge_by_actor(self._call_all_hosts("reports", set(names)))
 
     def roles(self) -> dict[str, dict[str, bool]]:
         """Return the roles of each actor, without native ones, and whether each one is `Runnable`."""
-        return _merged(self._everywhere("roles"))
+        return _merge_by_actor(self._call_all_hosts("roles"))
 
     def watch(self, work: Callable[[], T]) -> T:
-        """Return what `work` returns. Raises its errors, or `WorkerEndedError` as soon as a worker ends."""
+        """Call `work`, and return its result. If a worker dies meanwhile, raise `WorkerEndedError`."""
         if not self._workers:
             return work()  # in this thread, for debuggers
         done: Future[T] = Future()
@@ -254,8 +255,8 @@ class Hosts:
         try:
             result: T = first_result(self._lost, done)
         except Exception:
-            if self._remote:  # the broker may report the loss of a worker's actors before its own
-                self._where_possible("sent")
+            if self._remote_shares:  # the broker may report the loss of a worker's actors before its own
+                self._call_responsive_hosts("sent")
                 if self._lost.done():
                     self._lost.result()
             raise
@@ -263,14 +264,23 @@ class Hosts:
 
     def _add_local_workers(self) -> None:
         """Start the workers on this machine. Raises ConfigError if they would not fit into the memory."""
-        setups = [self._setup_for(names) for names in self._moved]
+        setups = [self._setup_for(names) for names in self._local_shares]
         count = len(setups)
         is_memory_scarce = not is_plenty_for(count)
         processes, self._why_not_forked = start_processes(setups, self._stack)
         sources = self._experiment.sources
         for number, setup in enumerate(setups, 1):
             process = processes.get(number)
-            worker = Worker(number, count, sources, setup, self._returned, self._end, self._logged, process)
+            worker = Worker(
+                number,
+                count,
+                sources,
+                setup,
+                self._report_end_of_run,
+                self._fail_run,
+                self._record_item,
+                process,
+            )
             self._workers.append(worker)
             if self._grouping.members:
                 self._rescue.add(setup.configs[0]["name"], worker)
@@ -282,11 +292,12 @@ class Hosts:
         return Setup(self._experiment.without_actors(), [self._configs[name] for name in names], self._broker)
 
     def _add_remote_workers(self) -> None:
+        """Wait until the workers on other machines have joined, and send each its actors."""
         groups = self._grouping.members
         joining = joined_workers(
             self._experiment,
             self._broker,
-            len(self._remote),
+            len(self._remote_shares),
             self._rescue.store_states,
             hosts_trainers=bool(groups) or self._grouping.has_own_trainers,
         )
@@ -294,75 +305,88 @@ class Hosts:
         # the broker keeps the tasks of a lost group, and no later run could use their answers
         queues = [({"name": name, "roles": [ROLE]}, self._broker) for name in groups]
         self._stack.enter_context(RunTasks(queues, logger.debug))
-        for (title, line), names in zip(joined, self._remote, strict=True):
+        for (title, line), names in zip(joined, self._remote_shares, strict=True):
             setup = self._setup_for(names)
-            on_lost = partial(self._rescue.handle_loss, names[0]) if groups else self._end
-            worker = RemoteWorker(title, line, setup, self._returned, on_lost, self._logged_remotely)
+            on_lost = partial(self._rescue.handle_loss, names[0]) if groups else self._fail_run
+            worker = RemoteWorker(
+                title, line, setup, self._report_end_of_run, on_lost, self._record_remote_item
+            )
             self._workers.append(worker)
             if groups:
                 self._rescue.add(names[0], worker)
             else:
                 self._rescue.send_checkpoints(worker, names)
 
-    def _feed(self) -> None:
-        keep, wanted, logs = self._keep_metrics, self._record.is_wanted, bool(self._record.folder)
-        answers = [
-            each.ask(
-                "feed", *((False, keep or wanted) if isinstance(each, RemoteWorker) else (keep, wanted)), logs
-            )
-            for each in self._workers
-        ]
+    def _connect_feeds(self) -> None:
+        """Tell all hosts whether to keep their metrics, and which metrics and logs to send to the record."""
+        keep = self._keep_metrics
+        wanted = self._record.is_wanted
+        logs = bool(self._record.folder)
+        answers = []
+        for worker in self._workers:
+            if isinstance(worker, RemoteWorker):  # metrics that it kept would be lost with it
+                answers.append(worker.ask("feed", False, keep or wanted, logs))
+            else:
+                answers.append(worker.ask("feed", keep, wanted, logs))
         self.here.feed(keep, wanted, logs)
         for answer in answers:
             answer.get()
 
-    def _everywhere(self, method: str, *args: Any) -> list[Any]:
-        """Call a method of all hosts at the same time, and return the values."""
+    def _call_all_hosts(self, method: str, *args: Any) -> list[Any]:
+        """Call a `Host` method in this process and all workers at the same time, and return the results."""
         answers = [worker.ask(method, *args) for worker in self._workers]
         values = [getattr(self.here, method)(*args)]
         for worker, answer in zip(self._workers, answers, strict=True):
-            with self._unless_moved(worker):
+            with self._tolerating_failover(worker):
                 values.append(answer.get())
         return values
 
     @contextmanager
-    def _unless_moved(self, worker: BaseWorker) -> Iterator[None]:
-        """Ignore the end of a worker if others have its clients."""
+    def _tolerating_failover(self, worker: BaseWorker) -> Iterator[None]:
+        """Suppress a `WorkerEndedError` in the block if other workers have taken over this one's clients."""
         try:
             yield
         except WorkerEndedError:
             if not self._rescue.has_moved(worker):
                 raise
 
-    def _where_possible(self, method: str, *args: Any) -> list[Any]:
-        """Call a method of all hosts, and return the values of those that answer soon."""
+    def _call_responsive_hosts(self, method: str, *args: Any) -> list[Any]:
+        """Call a `Host` method in all processes, and return the results that arrive within `SURVEY_S`."""
         answers = [worker.ask(method, *args) for worker in self._workers]
-        values, end_s = [getattr(self.here, method)(*args)], time.monotonic() + SURVEY_S
+        values = [getattr(self.here, method)(*args)]
+        end_s = time.monotonic() + SURVEY_S
         for answer in answers:
             with suppress(queue.Empty, WorkerEndedError):
                 values.append(answer.get(max(0.0, end_s - time.monotonic())))
         return values
 
-    def _survey(self) -> None:
+    def _record_reports(self) -> None:
+        """Write the actors' current status reports and call logs to the run's folder, if there is one."""
         if self._record.folder is not None:
-            self._record.add_reports(self._grouping.without_groups(_merged(self._where_possible("reports"))))
-            self._record.add_accounts(lambda known: chain(*self._where_possible("accounts", known)))
+            self._record.add_reports(
+                self._grouping.without_groups(_merge_by_actor(self._call_responsive_hosts("reports")))
+            )
+            self._record.add_accounts(lambda known: chain(*self._call_responsive_hosts("accounts", known)))
 
-    def _look(self) -> None:
-        self._record.tracker.set_busy(chain.from_iterable(self._where_possible("busy")))
+    def _update_busy_actors(self) -> None:
+        """Tell the progress display which actors have a running handler."""
+        self._record.tracker.set_busy(chain.from_iterable(self._call_responsive_hosts("busy")))
 
-    def _logged(self, item: Entry | LogLine) -> None:
+    def _record_item(self, item: Entry | LogLine) -> None:
+        """Write an entry of metrics or a log line to the record."""
         if isinstance(item, Entry):
             self._record.add(item)
         else:
             self._record.add_log(item)
 
-    def _logged_remotely(self, item: Entry | LogLine) -> None:
+    def _record_remote_item(self, item: Entry | LogLine) -> None:
+        """Record a remote worker's metrics or log line, and keep the metrics here for the outcome."""
         if self._keep_metrics and isinstance(item, Entry):
             self._remote_metrics.append(item)
-        self._logged(item)
+        self._record_item(item)
 
-    def _stop(self, *, failed: bool) -> None:
+    def _stop_all(self, *, failed: bool) -> None:
+        """Stop all actors and workers. If the run has `failed`, running handlers get almost no time."""
         self._rescue.is_running = False
         timeout_s = BROKEN_OFF_S if failed and not self._stop_gracefully else STOP_TIMEOUT_S
         if failed and self._experiment.clock == "virtual":
@@ -375,24 +399,40 @@ class Hosts:
                 steps.callback(self._await_stop, worker, worker.ask("stop", timeout_s), failed=failed)
 
     def _await_stop(self, worker: BaseWorker, answer: Answer, *, failed: bool) -> None:
-        if (stopped := worker.stop(answer, failed=failed)) is not None:
+        """Wait until a worker has stopped, and keep its last warnings and its list of unsaved elements."""
+        stopped = worker.stop(answer, failed=failed)
+        if stopped is not None:
             self._stopped[worker] = stopped
 
-    def _returned(self, name: str, role: str, error: BaseException | None) -> None:
+    def _report_end_of_run(self, name: str, role: str, error: BaseException | None) -> None:
+        """Put the news that `run()` of a role has ended into the queue `returned`."""
         self.returned.put((name, role, error))
 
-    def _end(self, error: WorkerEndedError) -> None:
+    def _fail_run(self, error: WorkerEndedError) -> None:
+        """Make :meth:`watch` raise the error of a lost worker. Only the first error counts."""
         with suppress(InvalidStateError):  # several threads report it
             self._lost.set_exception(error)
 
 
-def _merged(parts: Sequence[dict[str, T]]) -> dict[str, T]:
+def _warn_of_unused_stack(experiment: Experiment, objection: str) -> None:
+    """Warn that the option `stack` has no effect, because the run has no group trainer."""
+    if objection:
+        reason = objection
+    elif experiment.separate_actors:
+        reason = "of the option 'separate_actors'"
+    else:
+        reason = "no group trainer stands for them"
+    logger.warning("clients are trained one after the other, as separate actors, because %s", reason)
+
+
+def _merge_by_actor(parts: Sequence[dict[str, T]]) -> dict[str, T]:
+    """Merge the hosts' dictionaries by actor name. For a name in several, the first host counts."""
     if len(parts) == 1:
         return parts[0]
     return {name: value for part in reversed(parts) for name, value in part.items()}
 
 
-def _from_here(config: Mapping[str, Any]) -> dict[str, Any]:
+def _with_absolute_folders(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return an actor's configuration with absolute folders, because each actor changes the current one."""
     folders = {key: config[key] for key in ("workdir", "src") if config.get(key) is not None}
     return {**config, **{key: os.path.abspath(folder) for key, folder in folders.items()}}

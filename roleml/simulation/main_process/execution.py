@@ -40,13 +40,17 @@ def execute(
     on_hosts: Callable[[Hosts], object] = lambda hosts: None,
     stop_gracefully: bool = False,
 ) -> Outcome:
-    """Run the actors of a prepared experiment from this process, by its present clock. See `Hosts`."""
+    """Build, run and stop the actors of a validated experiment, and return the outcome.
+
+    `on_hosts` is called after the actors were built, and before they start. `Hosts` describes the other
+    arguments.
+    """
     logged_warnings.clear()
     url = broker or f"embedded://simulation-{uuid.uuid4().hex}"
     with (
         Interruptions() as interruptions,
         importing_from(experiment.sources),
-        _Restored(),
+        _RestoredProcessState(),
         record as written,
         Hosts(experiment, url, written, keep_metrics=keep_metrics, stop_gracefully=stop_gracefully) as hosts,
         ExitStack() as before_cleanup,
@@ -97,31 +101,37 @@ def _wait_for_runs(hosts: Hosts, awaited: Collection[tuple[str, str]]) -> None:
         left.discard((name, role))
 
 
-class _Restored(AbstractContextManager[None]):
-    """Restore what runs and their actors change in this process, after the last of simultaneous runs."""
+class _RestoredProcessState(AbstractContextManager[None]):
+    """A context that restores the working folder, random state, task limit and presets of this process.
+
+    If several runs overlap, that happens after the last one.
+    """
 
     _lock = threading.Lock()
     _runs = 0
     _before = ExitStack()
 
     def __enter__(self) -> None:
-        with _Restored._lock:
-            _Restored._runs += 1
-            if _Restored._runs == 1:
-                _Restored._before.callback(os.chdir, os.getcwd())
-                _Restored._before.callback(rng_state.restore, rng_state.capture())
-                _Restored._before.callback(setattr, shared_pool(), "limit", shared_pool().limit)
-                _Restored._before.enter_context(RoleBuilder.restoring_presets())
+        with _RestoredProcessState._lock:
+            _RestoredProcessState._runs += 1
+            if _RestoredProcessState._runs == 1:
+                _RestoredProcessState._before.callback(os.chdir, os.getcwd())
+                _RestoredProcessState._before.callback(rng_state.restore, rng_state.capture())
+                _RestoredProcessState._before.callback(setattr, shared_pool(), "limit", shared_pool().limit)
+                _RestoredProcessState._before.enter_context(RoleBuilder.restoring_presets())
 
     def __exit__(self, *_: object) -> None:
-        with _Restored._lock:
-            _Restored._runs -= 1
-            if _Restored._runs == 0:
-                _Restored._before.close()
+        with _RestoredProcessState._lock:
+            _RestoredProcessState._runs -= 1
+            if _RestoredProcessState._runs == 0:
+                _RestoredProcessState._before.close()
 
 
 def run_until_returned(hosts: Hosts, begin: Callable[[], object], end: Callable[[], Sent]) -> Outcome:
-    """Start actors in order, and return when ``run()`` of all ``Runnable`` roles has. Raises errors of `run`.
+    """Run an experiment without a Conductor: start its actors, and wait for ``run()`` of all roles.
+
+    `begin` is called before the start, and `end` returns the traffic for the outcome. A failed role raises
+    RunEndedError at the end.
 
     If one role fails, the others continue.
     """
