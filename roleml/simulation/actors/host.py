@@ -343,7 +343,7 @@ class Host:
 
 def _ordinary_config(config: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a configuration as a user would write it. For a group, it is that of its first client."""
-    clients = config.get(CLIENTS)
+    clients: Mapping[str, Mapping[str, Any]] | None = config.get(CLIENTS)
     if clients:
         return clients[next(iter(clients))]
     return {key: config[key] for key in config if key != GROUPS}
