@@ -5,8 +5,9 @@ from __future__ import annotations
 import copy
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
@@ -43,6 +44,12 @@ from roleml.shared.training_time import pace_training
 
 if TYPE_CHECKING:
     from roleml.library.models.torch.frozen import FrozenRecord
+
+
+trained_ahead: ContextVar[Callable[[LocalTrainer, Any, str], dict[str, Any] | None] | None] = ContextVar(
+    "roleml_trained_ahead", default=None
+)
+"""With stacks, a function that replaces the hook `run` in one task, unless it returns None."""
 
 
 @dataclass(frozen=True)
@@ -149,7 +156,12 @@ class LocalTrainer:
 
         def run(prefix: str) -> dict[str, Any]:
             with nullcontext() if frozen is None else frozen.watching():
-                metrics = self.run(model, data, training, prefix)
+                metrics = None
+                finish = trained_ahead.get()
+                if finish is not None:
+                    metrics = finish(self, model, prefix)
+                if metrics is None:
+                    metrics = self.run(model, data, training, prefix)
             if frozen is not None and sent is not None:
                 self._require_mergeable(frozen.record, algorithm)
             if ends_early:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.core.actor.callers import Callers
 from roleml.core.builders.errors import Problems
@@ -14,9 +14,6 @@ from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element, ElementImplementation
 from roleml.core.role.naming import to_standardized_name
 from roleml.shared.importing import load_definition
-
-if TYPE_CHECKING:
-    from roleml.simulation.groups.training import ClientTraining
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -53,9 +50,8 @@ class Blueprint:
             warn_once(logger, str(warning))
         assert builder.role_class is not None
         self.role_class = builder.role_class
-        self.training_class: type[ClientTraining] = load_definition(
-            _TRAINING_CLASSES[_dotted_name(self.role_class)]
-        )
+        #: `ClientTraining` or a subclass
+        self.training_class = load_definition(_TRAINING_CLASSES[_dotted_name(self.role_class)])
         self.callers: Callers | None = None
         if builder.callers is not None:
             self.callers = Callers(builder.callers)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from roleml.library.models.sharing import Shared
 
 
-#: So many clients make their own model first, to find out whether new models differ in more than weights.
+#: The number of clients that first make a model, which shows whether new models differ in more than weights.
 COMPARED = 8
 
 

@@ -106,11 +106,12 @@ class Roster:
         if blueprint is None or not blueprint.fits(spec):
             blueprint = Blueprint(role_name, spec)
             self._blueprints[role_name] = blueprint
+        training_class: type[ClientTraining] = blueprint.training_class
         workload = Workload(ctx, role_name, blueprint, spec)
         if not isinstance(spec, Mapping) or not spec.get("options"):
-            return blueprint.training_class(workload, self._log_metrics)
+            return training_class(workload, self._log_metrics)
         with placed(("roles", role_name, "options"), None):
-            return blueprint.training_class(workload, self._log_metrics, **spec["options"])
+            return training_class(workload, self._log_metrics, **spec["options"])
 
     def _add_borrowers(self, client: ClientRecord) -> None:
         """Let each training of a client borrow models, if its model is configured like the first client's."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.library.data.views import DatasetView
-from roleml.library.rounds.local_training import Request, plan_of
+from roleml.library.rounds.local_training import LocalTrainer, Request, plan_of, trained_ahead
 from roleml.library.rounds.seeding import seeded_training
 from roleml.simulation.groups.training import ClientTraining
 
@@ -102,14 +102,17 @@ class StackMember:
     @contextmanager
     def providing_epochs(self) -> Iterator[None]:
         """Within a block, let the client's training take the stack's epochs instead of computing them."""
-        training = self._training
-        with training.lock:
-            if training.epoch == self._epoch_before:  # otherwise, the task of another server came first
-                training.finish_stacked_epochs = self._finish_epochs
-            try:
+        token = trained_ahead.set(self._finish_epochs)
+        try:
+            with self._training.lock:
                 yield
-            finally:
-                training.finish_stacked_epochs = None
+        finally:
+            trained_ahead.reset(token)
+
+    @property
+    def _is_outdated(self) -> bool:
+        """True if the client has trained since it joined the stack, as for the task of another server."""
+        return self._training.epoch != self._epoch_before
 
     def finished_params(self) -> dict[str, Any] | None:
         """Return the stack's values for the weights in the request, or None if the task needs a model.
@@ -117,7 +120,7 @@ class StackMember:
         It needs one for remaining epochs, an algorithm, steps for updates, or any state beside these weights.
         """
         request = self._request
-        if self._training.finish_stacked_epochs is None or not 0 < len(self._results) == request.num_epochs:
+        if self._is_outdated or not 0 < len(self._results) == request.num_epochs:
             return None
         if request.algorithm or request.updates or self._weights.state or not self._training.passes.samples:
             return None
@@ -130,10 +133,10 @@ class StackMember:
         """Report the stack's epochs, and return the client's answer with its `finished_params`."""
         return self._training.answer(_FinishedModel(params), self._training.workload.dataset(), self._request)
 
-    def _finish_epochs(self, model: Any, prefix: str) -> dict[str, Any]:
+    def _finish_epochs(self, training: LocalTrainer, model: Any, prefix: str) -> dict[str, Any] | None:
         """Give the model the stack's result, and train the remaining epochs. Return the last metrics."""
-        training = self._training
-        training.finish_stacked_epochs = None
+        if self._is_outdated:
+            return None
         metrics: dict[str, Any] = {}
         if self._results and not isinstance(model, _FinishedModel):
             self._weights.write(model)

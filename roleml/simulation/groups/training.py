@@ -65,8 +65,6 @@ class ClientTraining(LocalTrainer):
         self.replaced_params: frozenset[Any] = frozenset()
         #: how often the role would have emitted each event, for the client's report
         self.event_counts: Counter[str] = Counter()
-        #: set by a stack for one task: gets the model and the prefix of `run`, and replaces that method
-        self.finish_stacked_epochs: Callable[[Any, str], dict[str, Any]] | None = None
         self._log_metrics = log_metrics
         self._param_names: frozenset[Any] | None = None
 
@@ -197,8 +195,6 @@ class ClientTraining(LocalTrainer):
             self.replaced_params = self._load_params(model, params)
 
     def run(self, model: Any, data: Any, request: Request, prefix: str) -> dict[str, Any]:
-        if self.finish_stacked_epochs is not None:
-            return self.finish_stacked_epochs(model, prefix)
         workload = self.workload  # like the role, ask the elements again: they may act at every call
         return self.run_epochs(
             workload.model(),

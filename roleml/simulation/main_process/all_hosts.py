@@ -294,12 +294,11 @@ class Hosts:
     def _add_remote_workers(self) -> None:
         """Wait until the workers on other machines have joined, and send each its actors."""
         groups = self._grouping.members
+        store_states = None
+        if groups or self._grouping.has_own_trainers:
+            store_states = self._rescue.store_states
         joining = joined_workers(
-            self._experiment,
-            self._broker,
-            len(self._remote_shares),
-            self._rescue.store_states,
-            hosts_trainers=bool(groups) or self._grouping.has_own_trainers,
+            self._experiment, self._broker, len(self._remote_shares), store_states=store_states
         )
         joined = self._stack.enter_context(joining)
         # the broker keeps the tasks of a lost group, and no later run could use their answers

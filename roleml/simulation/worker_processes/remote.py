@@ -54,11 +54,11 @@ StoreStates = Callable[[Mapping[str, Any]], None]
 
 @contextmanager
 def joined_workers(
-    experiment: Experiment, broker: str, count: int, store_states: StoreStates, *, hosts_trainers: bool
+    experiment: Experiment, broker: str, count: int, *, store_states: StoreStates | None = None
 ) -> Iterator[list[tuple[str, Line]]]:
     """Wait until `count` remote workers have joined. Yield the name of each, with its connection.
 
-    `hosts_trainers` is True if their clients only answer tasks, so that checkpoints can follow each task.
+    Checkpoints need `store_states`. Pass it only if the workers' clients do nothing but answer tasks.
 
     Raises:
         CommandError: the broker is embedded, there is no key, or separate actors keep checkpoints.
@@ -66,7 +66,7 @@ def joined_workers(
     """
     key = _load_signing_key(broker)
     profiles = () if experiment.conducted else experiment.config["profiles"]
-    if not hosts_trainers and any(
+    if store_states is None and any(
         each.get("checkpoint") is not None for each in (experiment.actor, *profiles)
     ):
         raise CommandError("remote workers cannot keep checkpoints of separate actors; remove one of the two")
@@ -82,12 +82,13 @@ def joined_workers(
             arrivals.put((name, station.line_to(name)))
         return free
 
+    receivers = {} if store_states is None else {"store": store_states}
     station = Station(
         broker,
         SIMULATION,
         key,
         {"describe": lambda _: (roleml.__version__, code), "join": join},
-        {"store": store_states},
+        receivers,
     )
     with station:
         joined = []
