@@ -22,6 +22,7 @@ from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
+from tests.broker.fixtures import vhost_on
 from tests.broker.node import Node
 from tests.cli.test_broker_up import port_for_both
 from tests.manual import (
@@ -289,17 +290,25 @@ def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, br
     assert "round 51" not in run.text
 
 
+@pytest.fixture
+def managed_url(managed_node: Node) -> Iterator[str]:
+    """The URL of a new vhost on a private broker, which stands for that of `broker up --management`."""
+    with vhost_on(managed_node) as vhost:
+        yield managed_node.url(vhost=vhost)
+
+
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
-def test_the_tutorial_trains_its_model_at_two_sites(tmp_path: Path, managed_node: Node) -> None:
+def test_the_tutorial_trains_its_model_at_two_sites(
+    tmp_path: Path, managed_node: Node, managed_url: str
+) -> None:
     laptop = tmp_path / "laptop"
     laptop.mkdir()
     write_named_blocks(laptop, DOCS / "get-started/tutorial.md")
     key, init, trust, hub, *rest = broker_commands("get-started/tutorial.md")
     join_north, join_south, login, submit, read, approve_north, approve_south, *finish = rest
     init += f" --management http://127.0.0.1:{managed_node.management_port}"
-    broker = managed_node.url(managed_node.admin, managed_node.admin)
-    type_in(laptop, ["python make_data.py", key, init, trust], ROLEML_BROKER=broker)
+    type_in(laptop, ["python make_data.py", key, init, trust], ROLEML_BROKER=managed_url)
 
     # As on machines of their own, the sites have only their invitations and their data.
     north = tmp_path / "north"
