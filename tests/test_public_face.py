@@ -13,6 +13,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.exports import EXPORTS
+from tests.manual import PARTS
 from tests.released.list_names import public_names, public_packages
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -124,7 +125,7 @@ print(*sys.modules)
 #: the README, the manual, the examples and the templates
 TEXTS = (
     "README.md",
-    "docs/*/*.md",
+    *(f"docs/{part}/*.md" for part in PARTS),
     "examples/**/*.md",
     "examples/**/*.py",
     "examples/**/*.ipynb",

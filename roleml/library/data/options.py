@@ -351,7 +351,7 @@ class DataOptions(BatchOptions, ReadOptions):
         """Validate the options. Raise ValueError if one is invalid, or contradicts another."""
         for declared in declared_options(DataOptions):
             value = getattr(self, declared.name)
-            if value is None or value is getattr(DataOptions, declared.name, None):  # a default is valid
+            if value is None:
                 continue
             if declared.is_count and not isinstance(value, SupportsIndex):
                 raise declared.error(value)
