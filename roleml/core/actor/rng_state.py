@@ -161,6 +161,8 @@ class Hold:
         self.thread = threading.current_thread()
         #: True within `seeded_in_a_row`, between two blocks, when nobody needs the generators' states
         self.is_between_blocks = False
+        #: False after `forbid_lending`
+        self.may_lend = True
         #: the states that the rest of the process gets back; None while this thread lacks the generators
         self._outer_states: dict[str, Any] | None = None
         #: this thread's states, between `lend` and `reclaim`
@@ -246,6 +248,17 @@ def current_hold() -> Hold | None:
     if hold is None or is_clock_virtual() or hold.thread is not threading.current_thread():
         return None
     return hold
+
+
+def forbid_lending() -> None:
+    """Keep the generators until the end of this thread's block of `seeded`, if it is in one.
+
+    Call this before code that may hold a lock during a training. A thread that borrowed the generators would
+    wait for that lock, while this thread waits for the generators.
+    """
+    hold = current_hold()
+    if hold is not None:
+        hold.may_lend = False
 
 
 def own_seed() -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -35,6 +36,8 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
         yield
         return
     with rng_state.seeded(f"{role.ctx.seed}/{role.id}/{step}"):
+        if _may_hold_lock(model, data):
+            rng_state.forbid_lending()
         if kind in _draws:
             yield
             return
@@ -42,6 +45,17 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
         yield
         may_draw = rng_state.comparable_states() != before or _may_draw_later(model)
         _draws.setdefault(kind, may_draw)
+
+
+def _may_hold_lock(model: Any, data: Any) -> bool:
+    """Return True if foreign code is active during all steps: a model's `train`, or a dataset's generator."""
+    active_methods = [getattr(model, "train", None)]
+    for source in (data, getattr(data, "dataset", None)):
+        iterate = getattr(source, "__iter__", None)
+        if inspect.isgeneratorfunction(iterate):
+            active_methods.append(iterate)
+    modules = [str(getattr(method, "__module__", "")) for method in active_methods]
+    return not all(module.startswith("roleml.") for module in modules)
 
 
 def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:

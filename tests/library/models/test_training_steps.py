@@ -8,6 +8,7 @@ import random
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -18,6 +19,8 @@ from torch.utils.checkpoint import checkpoint
 from roleml.core.actor import rng_state
 from roleml.library.models.torch import training_steps
 from roleml.library.models.torch.train import default_xy_train
+from roleml.library.models.torch.wrapped import ModuleModel
+from roleml.library.rounds.seeding import seeded_training
 from tests.actors import DEADLINE_S
 
 STEPS = 6
@@ -184,3 +187,41 @@ def test_a_profiler_stays_in_place():
         assert sys.getprofile() is profiler
     finally:
         sys.setprofile(None)
+
+
+class ModelWithOwnTrain(ModuleModel):
+    def train(self, data):
+        return super().train(data)
+
+
+class Stream:
+    def __iter__(self):
+        yield from BATCHES
+
+
+def own_fit(module, batches, optimizer):
+    return default_xy_train(module, optimizer, nn.CrossEntropyLoss(), batches, "cpu")
+
+
+@pytest.mark.parametrize(
+    ("make_model", "data", "lends"),
+    [
+        (ModuleModel, BATCHES, True),
+        (ModelWithOwnTrain, BATCHES, False),
+        (partial(ModuleModel, fit=own_fit), BATCHES, False),
+        (ModuleModel, Stream(), False),
+    ],
+)
+def test_own_code_that_may_hold_a_lock_keeps_the_generators(make_model, data, lends, monkeypatch):
+    free = []
+    monkeypatch.setattr(
+        training_steps, "fast_step_function", lambda *_: lambda: free.append(others_can_draw())
+    )
+    model = make_model(
+        module=nn.Sequential(nn.Flatten(), nn.Dropout(), nn.Linear(12, 4)), shape=[3, 4], outputs=4
+    )
+    role = SimpleNamespace(id="client/trainer", ctx=SimpleNamespace(seeded=True, seed=0))
+    with seeded_training(role, 0, model, data):
+        model.train(data)
+    assert len(free) == STEPS
+    assert any(free) == lends

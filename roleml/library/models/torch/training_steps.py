@@ -53,7 +53,7 @@ class TrainingSteps:
 
     def descend(self, loss: torch.Tensor) -> None:
         """Backpropagate the loss of one batch, and let the optimiser update the weights."""
-        if self._hold is None:
+        if self._hold is None or not self._hold.may_lend:
             backward(loss, self._optimizer)
             self._step()
             return

@@ -14,6 +14,7 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from roleml.core.actor import rng_state
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_metrics
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
@@ -215,6 +216,7 @@ class ModuleModel(SimpleTorchXYModel):
                 return self.__train_on_any_batches(data)
         if self._fit is None:
             return super().train(data, **options)
+        rng_state.forbid_lending()  # `fit` may call a built-in loop
         fit_options = {}
         if "optimizer" in inspect.signature(self._fit).parameters:
             fit_options["optimizer"] = self.optimizer
