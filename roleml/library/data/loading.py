@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -13,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
 from roleml.library.data.batches import combine, sampler_for
 from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
 from roleml.library.data.options import BatchOptions, listed
@@ -24,6 +26,8 @@ from roleml.library.models.fields import NamedPair
 from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
+
+logger = logging.getLogger("roleml.data")
 
 
 class BatchTransform:
@@ -247,6 +251,13 @@ class Batches(DatasetBatchView):
         else:
             batches = self.divider(self._index_batches)
         if self.prefetch:
+            if self.is_for_training and share.datasets is not None and share.datasets.is_random:
+                warn_once(
+                    logger,
+                    "this run is not reproducible: the dataset draws random numbers, and 'prefetch' reads it "
+                    "in a thread beside the training; remove 'prefetch', or move the random steps to "
+                    "'augment'",
+                )
             read = _prefetch(self.__read, batches, self.prefetch)
         else:
             read = map(self.__read, batches)

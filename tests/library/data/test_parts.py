@@ -147,6 +147,21 @@ def test_only_training_is_shuffled_and_drops_a_batch() -> None:
     assert order("test", drop_last=True) == sorted(order("test"))
 
 
+@pytest.mark.parametrize(("is_random", "prefetch"), [(True, 2), (True, 0), (False, 2)])
+def test_prefetching_a_random_dataset_warns(
+    is_random: bool, prefetch: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Samples:
+        def __len__(self) -> int:
+            return 40
+
+        def __getitem__(self, index: int) -> Any:
+            return X[index] + (np.random.rand() if is_random else 0), Y[index]
+
+    list(batches(Samples(), prefetch=prefetch))
+    assert ("not reproducible" in caplog.text) == (is_random and prefetch > 0)
+
+
 def test_a_thread_reads_the_next_batches() -> None:
     readers = []
 
