@@ -5,15 +5,18 @@ from __future__ import annotations
 import ast
 import os
 import sys
+import sysconfig
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 
 #: the folder of Python's own modules
 _PYTHON = os.path.dirname(os.__file__) + os.sep
+#: The folders of RoleML and of Python's standard library.
+_LIBRARIES = (Path(__file__).parents[1], Path(sysconfig.get_path("stdlib")))
 
 
 def folder_of(module: object) -> str | None:
@@ -68,6 +71,17 @@ def installed_at(top: str) -> str | None:
         ):
             return str(file)
     return None
+
+
+@lru_cache(maxsize=1024)
+def is_user_file(filename: str | None) -> bool:
+    """Tell whether a source file is the user's: not from Python, RoleML or an installed package."""
+    if filename is None or filename.startswith("<frozen"):
+        return False
+    path = Path(filename)
+    if "site-packages" in path.parts or "dist-packages" in path.parts:
+        return False
+    return not any(map(path.is_relative_to, _LIBRARIES))
 
 
 def is_hidden(name: str, module: ModuleType) -> bool:

@@ -24,6 +24,7 @@ from roleml.core.actor import rng_state
 from roleml.runs.lock import LOCK
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
+from roleml.simulation.module_generators import find_module_generator
 
 #: With the value 0, this environment variable forbids forking.
 FORK_VARIABLE = "ROLEML_FORK"
@@ -63,6 +64,9 @@ def prepare_for_fork() -> str | None:
     for thread in threading.enumerate():
         if thread is not threading.main_thread():
             return f"the thread {thread.name} is running"
+    variable = find_module_generator()
+    if variable is not None:
+        return f"{variable} holds a random generator, whose numbers each fork would repeat"
     if not _end_native_threads():
         return "a native library has threads"
     return None

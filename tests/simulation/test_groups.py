@@ -26,6 +26,7 @@ from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.updates.step import Stage, Step
 from roleml.shared.executors import ElasticPool, shared_pool
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import backend, loops, trainer
@@ -383,6 +384,31 @@ def test_a_trainer_of_ones_own_says_why_it_is_an_actor(groups):
     config["roles"]["client.*"]["trainer"]["class"] = Own
     assert simulate(config).why_separate == "client1/trainer (Own) may call other roles"
     assert not groups
+
+
+class Unchanged(Step):
+    stage = Stage.ROUND
+
+    def encode(self, values, transfer):
+        return values, None
+
+
+class Logging(Step):
+    stage = Stage.ROUND
+
+    def encode(self, values, transfer):
+        transfer.role.metrics.log(1, sent_values=len(values))
+        return values, None
+
+
+@pytest.mark.parametrize(("step", "uses_role"), [("Unchanged", False), ("Logging", True)])
+def test_an_own_step_that_uses_its_role_has_a_real_one(step, uses_role, groups):
+    updates = [f"{HERE}.{step}"]
+    config = configuration(updates=updates)
+    config["roles"]["client.*"]["trainer"]["options"] = {"updates": updates}
+    outcome = simulate(config)
+    assert any("sent_values" in row for row in outcome.metrics) == uses_role
+    assert bool(groups) != uses_role
 
 
 def test_a_call_to_a_single_client_of_a_group_names_the_declaration():

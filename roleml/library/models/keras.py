@@ -21,10 +21,10 @@ from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras_copies import assign, copy_model, custom_objects_of, values_of
 from roleml.library.models.optimizers import warn_of_high_rate
-from roleml.library.models.own_code import contents_of
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
+from roleml.shared.referents import contents_of
 
 #: the learning rate of the optimiser "sgd", as for a torch module
 _SGD_LR = 0.05

@@ -15,8 +15,8 @@ from typing import Any
 import numpy as np
 
 from roleml.library.models.arrays import as_array, leaves
-from roleml.library.models.own_code import contents_of
 from roleml.shared.errors import option_error
+from roleml.shared.referents import contents_of
 
 _BACKEND_PACKAGES = ("keras", "torch", "jax", "jaxlib", "tensorflow", "numpy", *sys.stdlib_module_names)
 

@@ -7,23 +7,21 @@ the code keeps in a global variable, so this module reads the code for the names
 from __future__ import annotations
 
 import dis
-import gc
 import itertools
 import random
 import re
-import sysconfig
 from collections import Counter, deque
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
-from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import numpy as np
 
-#: The folders of RoleML and of Python's standard library.
-_LIBRARIES = (Path(__file__).parents[2], Path(sysconfig.get_path("stdlib")))
+from roleml.shared.module_files import is_user_file
+from roleml.shared.referents import contents_of
+
 #: A summary of a collection has its length, and so many of its items.
 MOST_ITEMS = 32
 #: Objects that change when code takes a number from them.
@@ -37,27 +35,6 @@ _DRAWING = re.compile(
 _INITIALISING = re.compile(r"init|reset")
 #: The names of methods that torch or RoleML may call in a training.
 _TRAINING = re.compile(r"forward|backward|train|step|loss|__call__")
-
-
-def referents_of(holder: object) -> list[Any]:
-    """Return the objects to which `holder` refers directly, except for globals and class attributes."""
-    if isinstance(holder, type | ModuleType | CodeType):
-        return []
-    if isinstance(holder, FunctionType):
-        return [holder.__closure__, holder.__defaults__, holder.__kwdefaults__, vars(holder)]
-    return gc.get_referents(holder)
-
-
-def contents_of(root: object) -> list[Any]:
-    """Return `root` and every object that is reachable from it through references, each once."""
-    contents = [root]
-    seen = {id(root)}
-    for holder in contents:
-        for referent in referents_of(holder):
-            if id(referent) not in seen:
-                seen.add(id(referent))
-                contents.append(referent)
-    return contents
 
 
 class _Variable(NamedTuple):
@@ -98,6 +75,10 @@ class OwnCode:
         if self._globals["id"] or self._globals["hash"] or self._attributes["data_ptr"]:
             return True
         return any(isinstance(variable.value, WeakKeyDictionary) for variable in self._variables.values())
+
+    def may_read_attribute(self, name: str) -> bool:
+        """Return True if the code reads an attribute of this name, or if none was found, as in a package."""
+        return not self._codes or bool(self._attributes[name] or self._globals["getattr"])
 
     def may_draw_numbers(self, layer_names: Collection[str]) -> bool:
         """Guess from its bytecode whether the user's training code draws random numbers.
@@ -151,7 +132,7 @@ class OwnCode:
         self._visited.add(id(value))
         if isinstance(value, type):
             self._visit_class(value)
-        elif _is_user_file(value.__code__.co_filename):
+        elif is_user_file(value.__code__.co_filename):
             self._visit_function(value)
         elif hasattr(value, "__wrapped__"):  # such as a function with the decorator `torch.no_grad()`
             self._visit(value.__wrapped__)
@@ -179,7 +160,7 @@ class OwnCode:
             value = namespace[name]
             if not isinstance(value, ModuleType):
                 self._add_variable(id(namespace), _Variable(name, namespace))
-            elif _is_user_file(vars(value).get("__file__")):
+            elif is_user_file(vars(value).get("__file__")):
                 for attribute in vars(value).keys() & attribute_names:
                     self._add_variable(id(vars(value)), _Variable(attribute, vars(value)))
 
@@ -193,17 +174,6 @@ class OwnCode:
         self._visit(variable.value)
 
 
-@lru_cache(maxsize=1024)
-def _is_user_file(filename: str | None) -> bool:
-    """Tell whether a source file is the user's: not from Python, RoleML or an installed package."""
-    if filename is None or filename.startswith("<frozen"):
-        return False
-    path = Path(filename)
-    if "site-packages" in path.parts or "dist-packages" in path.parts:
-        return False
-    return not any(map(path.is_relative_to, _LIBRARIES))
-
-
 @lru_cache(maxsize=256)  # thousands of simulated clients have models of the same classes
 def _user_methods(cls: type) -> list[FunctionType]:
     """Return the user-written methods and property getters of a class, without inherited ones."""
@@ -214,7 +184,7 @@ def _user_methods(cls: type) -> list[FunctionType]:
         elif isinstance(member, property):
             member = member.fget
         while isinstance(member, FunctionType):
-            if _is_user_file(member.__code__.co_filename):
+            if is_user_file(member.__code__.co_filename):
                 methods.append(member)
             member = getattr(member, "__wrapped__", None)
     return methods

@@ -44,7 +44,7 @@ class Grouping:
     trainers: Placement = field(default_factory=Placement)
     #: why the clients are separate actors, if they could have had groups
     objection: str = ""
-    #: True if the clients are separate actors only because a trainer with `trains_in_groups` is the user's
+    #: True if the clients are separate actors only because of the user's trainer class or update step
     has_own_trainers: bool = False
     #: the number of roles in the configurations of all these clients
     role_count: int = 0
@@ -118,10 +118,29 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
         return Grouping(objection=objections[0])
     for names, roles in kinds:
         for role in roles:
-            if names[0] in grouping.trainers and not group_can_replace(role.role_class):
-                objection = f"{_role_title(names[0], role)} is a trainer of your own"
-                return Grouping(objection=objection, has_own_trainers=True)
+            if names[0] not in grouping.trainers:
+                continue
+            reason = _why_role_is_needed(role)
+            if reason:
+                return Grouping(objection=f"{_role_title(names[0], role)} {reason}", has_own_trainers=True)
     return grouping
+
+
+def _why_role_is_needed(trainer: RoleBuilder) -> str:
+    """Return why the user's code needs an instance of a client's role, which a group lacks, or ""."""
+    if not group_can_replace(trainer.role_class):
+        return "is a trainer of your own"
+    from roleml.library.models.own_code import OwnCode  # these need NumPy
+    from roleml.library.updates.pipeline import STEPS, read_steps
+
+    try:
+        steps = read_steps(trainer.config.options.get("updates", ()))
+    except (ValueError, TypeError, ImportError, AttributeError):  # building the client reports it
+        return ""
+    for step in steps:
+        if step.cls not in STEPS.values() and OwnCode(step.cls).may_read_attribute("role"):
+            return f"has the step {step.name!r}, which may use 'transfer.role'"
+    return ""
 
 
 def _actor_kinds(all_configs: DeployedConfigs) -> list[_ActorKind]:
@@ -219,7 +238,7 @@ def _objections_of_commands(
 
 
 def _objections_of_roles(actor: str, roles: Sequence[RoleBuilder], clients: Collection[str]) -> Iterator[str]:
-    """Yield why the roles of an actor, which may be one of the `clients`, need clients that are actors."""
+    """Yield a reason for each role of this actor that rules out a group trainer for the `clients`."""
     for role in roles:
         role_class = role.role_class
         name = f"{actor}/{role.name}"

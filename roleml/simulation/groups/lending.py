@@ -63,9 +63,11 @@ class Lender:
     def lend(
         self, element: ElementInstance[Any], names: frozenset[str], *, is_new_client: bool
     ) -> Shared | None:
-        """Put a model into a client's element, for a task that replaces the weights with these `names`.
+        """Put a free model into a client's `element`, and return it. Return None if it needs its own model.
 
-        Return None if the client needs a model of its own.
+        Args:
+            names: the weights that the client's task will overwrite.
+            is_new_client: True if it has never borrowed. The first such clients construct a model to compare.
         """
         with self._lock:
             if not self._is_lending or self._weight_names not in (None, names):

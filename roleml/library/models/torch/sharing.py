@@ -18,10 +18,11 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.library.compat import declared
-from roleml.library.models.own_code import OwnCode, contents_of, referents_of
+from roleml.library.models.own_code import OwnCode
 from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
+from roleml.shared.referents import contents_of, referents_of
 
 #: From this size on, an idle model frees the memory of its weights.
 LARGE_BYTES = 32_000_000
