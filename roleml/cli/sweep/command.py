@@ -241,7 +241,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.runs.user_code import changed_modules
     from roleml.simulation.command_line import read_experiment
     from roleml.simulation.sweep.base_run import experiment_of_run
-    from roleml.simulation.sweep.plan import continuing, number_of_runs, planned
+    from roleml.simulation.sweep.plan import number_of_runs, planned, with_guesses_of_earlier_runs
     from roleml.simulation.virtual.caller import require_clock
 
     is_run = Path(options.config).is_dir()
@@ -269,7 +269,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     if _MANY_RUNS <= (count := number_of_runs(chosen, seeds, options.trials)) <= LIMITS["sweep runs"].most:
         say(f"planning {count:,} runs")
     if not arguments.again:
-        experiment = continuing(experiment, folder)
+        experiment = with_guesses_of_earlier_runs(experiment, folder)
     try:
         runs = planned(experiment, chosen, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:

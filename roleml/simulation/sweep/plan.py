@@ -124,8 +124,8 @@ class PlannedRun:
         save_yaml(self.folder / CONFIG, self.config)
 
 
-def continuing(experiment: Experiment, folder: Path) -> Experiment:
-    """Return the experiment with an older release's guesses about the data, if that began the sweep.
+def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experiment:
+    """Return the experiment with the data guesses of the release that began the sweep, if they differ.
 
     New runs in the sweep's `folder` are then comparable with its complete ones.
     """

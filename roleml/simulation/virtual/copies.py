@@ -80,7 +80,10 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # it has no types
         self.copied: list[type] = []
 
     def reducer_override(self, each: Any) -> Any:
-        """Tell pickle how to copy a `Named` or a code object, and record each class that is copied."""
+        """Pickle a user's object in an option (`Named`) with its value, and code with its source lines.
+
+        Each class that is pickled by value is added to `copied`.
+        """
         if isinstance(each, Named):  # it would use a pickler of its own
             return Named, (str(each), for_pickling(each.value))
         if isinstance(each, CodeType):

@@ -120,7 +120,7 @@ class _RealTimeRecord(Record):
 
 @contextmanager
 def _waiting_for_caller(world: World) -> Iterator[None]:
-    """Tell the watchdog that the process is not stuck, although it does not compute."""
+    """Mark a block that waits for the parent process, so that the wait is not reported as a hang."""
     world.waits_for_caller = True
     try:
         yield
