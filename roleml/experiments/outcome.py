@@ -51,6 +51,8 @@ class Outcome:
     why_separate: str = ""
     #: the real duration of a run with the virtual clock
     real_seconds: float | None = None
+    #: how many local workers ran, and why they were not forked; empty if the run has asked for none
+    workers_note: str = ""
 
     @property
     def took(self) -> str:
@@ -79,6 +81,8 @@ class Outcome:
         content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
         if self.real_seconds is None:
             del content["real_seconds"]
+        if not self.workers_note:
+            del content["workers_note"]
         try:
             return json.dumps(content, default=str)
         except TypeError:  # the result has keys that JSON does not allow
@@ -110,6 +114,8 @@ class Outcome:
         slowest = self.run and slowest_in(self.run.folder)
         if slowest:
             lines.append(printable(f"slowest: {slowest}"))
+        if self.workers_note:
+            lines.append(printable(f"workers: {self.workers_note}"))
         if self.why_separate:
             lines.append(printable(f"each client was a separate actor, since {self.why_separate}"))
         lines += [f"warning: {printable(text)}" for text in self.warnings[:MOST_WARNINGS]]

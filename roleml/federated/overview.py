@@ -103,6 +103,12 @@ class Overview:
         self._printed_warnings = [text for label, text in self._lines if label == "warning"]
         return not_warning(self._printed_warnings)
 
+    def interruption_hint(self) -> str:
+        """Return a line that tells a caller in Python how to continue after Ctrl-C."""
+        if self._resumable:
+            return "interrupted; the same call with resume=True continues from the last checkpoint"
+        return "interrupted; only a run with the option 'checkpoint' can be resumed"
+
     def trained(self, folder: Path) -> Any:
         """Load the weights that a run has saved in its folder into `self.model`, and return that model."""
         load_params(self.model, model_file(folder))
@@ -491,6 +497,8 @@ class Overview:
     def _cost_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the summary lines with the bytes sent, the duration, and up to five warnings of the run."""
         yield from cost_lines(outcome)
+        if outcome.workers_note:
+            yield "workers", outcome.workers_note
         if outcome.why_separate:
             yield "actors", f"one for each client, which is slower, since {outcome.why_separate}"
         new_warnings = [text for text in outcome.warnings if text not in self._printed_warnings]

@@ -23,6 +23,7 @@ from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.collections.nested import value_at
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.shared.usage import CommandError
@@ -233,6 +234,8 @@ def _validate_and_run(experiment: Experiment, folder: Path | None, quiet: bool) 
     if quiet:
         overview.warn()
     display = _choose_display(quiet)
+    section = value_at(experiment.short, TRAINING.name)
+    is_training = section is not None and not value_at(section, "test_only")
     record = begin_run(experiment, folder)
     if record.earlier is not None:
         say(f"the earlier run in {folder} has moved to {record.earlier}")
@@ -242,6 +245,10 @@ def _validate_and_run(experiment: Experiment, folder: Path | None, quiet: bool) 
         with nullcontext() if quiet else overview.told():
             outcome = run(experiment, record=record, on_progress=display)
         overview.store_notes(outcome)
+    except KeyboardInterrupt as interruption:
+        if is_training:
+            print(overview.interruption_hint(), file=sys.stderr)  # noqa: T201  # for people, unlike the log
+        raise interruption.with_traceback(None) from None  # its frames only show this thread waiting
     finally:
         write(record.folder)
     say(overview.summary(outcome))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Literal
@@ -94,5 +95,8 @@ def _simulate(
     on_progress = on_progress or progress_in_notebook()
     if experiment.clock == "virtual":
         return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
-    experiment = resolve_auto_workers(experiment)
-    return execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
+    experiment, why_one_worker = resolve_auto_workers(experiment)
+    outcome = execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
+    if why_one_worker:
+        return replace(outcome, workers_note=f"1, since {why_one_worker}")
+    return outcome

@@ -306,7 +306,10 @@ def test_the_loss_still_tells_what_the_outputs_mean(kind: str) -> None:
 
 @pytest.mark.parametrize("end", ["interrupted", "failed", "killed"])
 def test_a_continued_run_that_does_not_complete_predicts_as_before(
-    end: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    end: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     before = train(checkpoint="saved", resume=True, metric="loss").predict_proba(ROWS)
     files = {name: Path("run", name).read_bytes() for name in ("model.npz", "predictor.json")}
@@ -319,6 +322,7 @@ def test_a_continued_run_that_does_not_complete_predicts_as_before(
     monkeypatch.setattr("roleml.experiments.lifecycle.save_predictor", break_off)
     with pytest.raises((KeyboardInterrupt, OSError)):
         train(checkpoint="saved", resume=True, metric="loss", rounds=9)
+    assert ("with resume=True continues" in capsys.readouterr().err) == (end == "interrupted")
     folder = Path("killed" if end == "killed" else "run")
     np.testing.assert_array_equal(federated.load(folder).predict_proba(ROWS), before)
     assert "this is the model with which it was complete before" in caplog.text

@@ -56,6 +56,7 @@ def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> A
         real_seconds=None,
         took="1.0 s",
         why_separate="",
+        workers_note="",
     )
 
 

@@ -31,7 +31,7 @@ def experiment_with(**options: Any) -> Experiment:
 
 
 def chosen(**options: Any) -> int:
-    return auto.resolve_auto_workers(experiment_with(**options)).workers
+    return auto.resolve_auto_workers(experiment_with(**options))[0].workers
 
 
 @pytest.mark.parametrize(
@@ -108,5 +108,6 @@ def test_the_summary_suggests_the_flag_and_a_run_resumes_with_it(
     assert main([*command, "--rounds=1"]) == 0
     assert "--workers auto; most cores were idle" in " ".join(capsys.readouterr().out.split())
     assert main([*command, "--rounds=2", "--resume", "--workers", "auto"]) == 0
+    assert "workers 1, since a second one would lack a core" in " ".join(capsys.readouterr().out.split())
     assert load_yaml("run/config.yaml")["experiment"]["workers"] == "auto"
     assert main(["simulate", "run/config.yaml", "--workers", "auto", "-q"]) == 0

@@ -121,7 +121,7 @@ TRAINING = """
 import os
 for name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
     os.environ.pop(name, None)
-import hashlib, torch, torch.nn as nn
+import hashlib, json, torch, torch.nn as nn
 from roleml import federated
 from roleml.simulation.python_child import PythonChild
 
@@ -140,6 +140,10 @@ for workers, may_fork in [(1, "1"), (2, "1"), (3, "1"), (2, "0")]:
     trained = federated.train(model, data, rounds=2, test=0, validation=0, workers=workers, quiet=True)
     weights = torch.cat([each.flatten() for each in trained.model.state_dict().values()])
     print(hashlib.sha256(weights.numpy()).hexdigest())
+    note = {1: "", 2: "2, forked", 3: "3, forked"}[workers]
+    if may_fork == "0":
+        note = "2, not forked and so slower to start, since ROLEML_FORK is 0"
+    assert json.loads((trained.folder / "outcome.json").read_text()).get("workers_note", "") == note
 """
 
 
@@ -147,3 +151,29 @@ for workers, may_fork in [(1, "1"), (2, "1"), (3, "1"), (2, "0")]:
 def test_forks_after_earlier_runs_and_new_interpreters_give_the_same_weights(tmp_path: Path) -> None:
     digest, *others = output_of(TRAINING, tmp_path)
     assert others == [f"fork fork {digest}", f"fork fork fork {digest}", f"spawn spawn {digest}"]
+
+
+MODULE_GENERATORS = """
+import random, sys, types
+import numpy as np
+from roleml.simulation.forking import prepare_for_fork
+
+in_main_script = np.random.default_rng()
+for file, code in [
+    ("noise.py", "from random import gauss; from numpy.random import rand; secure = random.SystemRandom()"),
+    ("noise.py", "rng = np.random.default_rng()"),
+    ("noise.py", "class Layer: rng = random.Random()"),
+    ("noise.py", "def draw(rng=np.random.RandomState()): pass"),
+    ("noise.py", "steps = {'train': [types.SimpleNamespace(draw=random.Random().random)]}"),
+    ("site-packages/noise.py", "installed = random.Random()"),
+]:
+    module = sys.modules["noise"] = types.ModuleType("noise")
+    vars(module).update(__file__=file, np=np, random=random, types=types)
+    exec(code, vars(module))
+    print(str(prepare_for_fork()).partition(" holds a random generator")[0])
+"""
+
+
+def test_a_generator_of_a_module_forbids_forking(tmp_path: Path) -> None:
+    found = output_of(MODULE_GENERATORS, tmp_path)
+    assert found == ["None", "noise.rng", "noise.Layer", "noise.draw", "noise.steps", "noise.installed"]

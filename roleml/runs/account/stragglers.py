@@ -78,7 +78,10 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
         return ""
     slowest = stragglers[0]
     causes = _main_causes({phase: seconds / slowest.rounds for phase, seconds in slowest.by_phase.items()})
-    line = f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), 'round')}: {causes}"
+    noun = "round"
+    if len(rounds) < max(period.number for period in rounds):  # an interruption has cut a measurement short
+        noun = "measured round"
+    line = f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), noun)}: {causes}"
     total_s = sum(period.seconds for period in rounds)
     if slowest.seconds < _TELLING_SHARE * total_s:
         line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"

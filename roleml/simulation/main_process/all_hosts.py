@@ -217,6 +217,16 @@ class Hosts:
         """The reason why no group trainer stands for the clients, or an empty string."""
         return self._grouping.objection
 
+    @property
+    def workers_note(self) -> str:
+        """The number of local workers and the way in which they have started, or an empty string."""
+        count = len(self._local_shares)
+        if not count:
+            return ""
+        if self._why_not_forked is None:
+            return f"{count}, forked"
+        return f"{count}, not forked and so slower to start, since {self._why_not_forked}"
+
     def sent(self) -> Sent:
         """Return the number and size of the messages that all actors have sent."""
         return total(self._call_all_hosts("sent"))

@@ -88,7 +88,13 @@ def execute(
             outcome = hosts.watch(lambda: run_until_returned(hosts, hosts.begin, hosts.sent))
         entries = sorted(hosts.metrics(), key=lambda entry: entry.time)
         rows = [entry.to_row() for entry in entries]
-    return replace(outcome, metrics=rows, warnings=hosts.warnings(), why_separate=hosts.why_separate)
+    return replace(
+        outcome,
+        metrics=rows,
+        warnings=hosts.warnings(),
+        why_separate=hosts.why_separate,
+        workers_note=hosts.workers_note,
+    )
 
 
 def _wait_for_runs(hosts: Hosts, awaited: Collection[tuple[str, str]]) -> None:

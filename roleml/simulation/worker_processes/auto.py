@@ -27,14 +27,23 @@ LONG_RUN_S = 20.0
 LEAST_BUSY_CORES = 0.8
 
 
-def resolve_auto_workers(experiment: Experiment) -> Experiment:
-    """Return the experiment with a number in place of `workers: auto`. Any other one is unchanged."""
+def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
+    """Return the experiment with a number in place of `workers: auto`. Any other one is unchanged.
+
+    Also return the reason if "auto" has chosen a single process, and else an empty string.
+    """
     if not experiment.has_auto_workers:
-        return experiment
+        return experiment, ""
     count = useful_workers(experiment)
-    if count > 1 and cores() < MANY_CORES and not _gpu_count(experiment) and prepare_for_fork() is not None:
-        count = 1
-    return experiment.changed(workers=count)
+    reason = ""
+    if count == 1:
+        reason = "a second one would lack a core, memory, a GPU, or a client that it can host"
+    elif cores() < MANY_CORES and not _gpu_count(experiment):
+        obstacle = prepare_for_fork()
+        if obstacle is not None:
+            count = 1
+            reason = f"only forked workers pay on {cores()} cores, and forking is ruled out: {obstacle}"
+    return experiment.changed(workers=count), reason
 
 
 def useful_workers(experiment: Experiment) -> int:

@@ -172,6 +172,8 @@ def test_the_summary_says_if_the_slowest_client_explains_little():
     rounds = [round_decided_by(f"client{i}", 2 * i) for i in range(1, 11)]
     assert slowest_line(StoredAccount(rounds)).endswith("training; that is only 10.0% of the rounds' time")
     assert slowest_line(StoredAccount(rounds[:2])).endswith("training")
+    with_gap = [rounds[0]._replace(number=1), rounds[1]._replace(number=3)]
+    assert "of 2 measured rounds" in slowest_line(StoredAccount(with_gap))
 
 
 def test_the_night_before_a_run_is_resumed_does_not_fill_the_timeline():
