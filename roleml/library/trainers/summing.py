@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -50,12 +51,8 @@ class SummingTrainer(BaseModelMaintainer, Summand):
         """Test a model like `evaluate`, but return only the `part`, and a `receipt` if there are samples."""
         with self.lock, for_sum():
             answer = self.evaluate(caller, args, payloads)  # type: ignore[arg-type]  # as a handler
-            terms = evaluation_for_sum(answer, args.get("scores", ()))
-            receipt = None
-            if terms is not None:
-                request = ["evaluate", dict(args), dict(payloads)]
-                receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
-        return {"part": answer.get("part"), "receipt": receipt}
+            hold = partial(self.hold, caller, threshold=self.updates.threshold)
+            return hold_evaluation(answer, args, payloads, hold)
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         super()._report_test({} if _within_sum.get() else metrics)
@@ -77,14 +74,21 @@ def require_secure_sum(
         )
 
 
-def evaluation_for_sum(answer: Mapping[str, Any], scores: Sequence[str]) -> dict[str, Any] | None:
-    """Convert an answer of the task `evaluate` to the terms of a secure sum. Without samples, return None."""
+def hold_evaluation(
+    answer: Mapping[str, Any], args: Args, payloads: Payloads, hold: Callable[..., Any]
+) -> dict[str, Any]:
+    """Keep an answer of the task `evaluate` for a secure sum, and return the answer of `evaluate_for_sum`.
+
+    `args` and `payloads` are the request. `hold` keeps terms and returns a receipt, like `Summand.hold`.
+    """
     samples, metrics = checked_test(answer)
-    if not samples:
-        return None
-    tally = Tally(scores)
-    tally.add(answer.get("tally", {}))
-    return metric_terms(samples, metrics) | tally.to_terms()
+    receipt = None
+    if samples:
+        tally = Tally(args.get("scores", ()))
+        tally.add(answer.get("tally", {}))
+        terms = metric_terms(samples, metrics) | tally.to_terms()
+        receipt = hold(terms, request=["evaluate", dict(args), dict(payloads)])
+    return {"part": answer.get("part"), "receipt": receipt}
 
 
 def update_for_sum(

@@ -6,7 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, cast
 
 from roleml.core.context import RoleInstanceID
@@ -29,7 +29,7 @@ from roleml.library.trainers.local_testing import LocalTester, restoring_model
 from roleml.library.trainers.saved_state import params_to_save, restore_shuffling, shuffling_states
 from roleml.library.trainers.summing import (
     REVEALS_ONLY_SUMS,
-    evaluation_for_sum,
+    hold_evaluation,
     require_secure_sum,
     update_for_sum,
 )
@@ -94,12 +94,8 @@ class ClientTraining(LocalTrainer):
         """Test like `evaluate`, but keep the result for a secure sum, and return only a receipt."""
         self.require_public(within_sum=True)
         answer = self._evaluate(**_keywords_of(message))
-        terms = evaluation_for_sum(answer, message.args.get("scores", ()))
-        receipt = None
-        if terms is not None:
-            request = ["evaluate", dict(message.args), dict(message.payloads)]
-            receipt = self._hold_terms(caller, terms, request=request, threshold=self.updates.threshold)
-        return {"part": answer.get("part"), "receipt": receipt}
+        hold = partial(self._hold_terms, caller, threshold=self.updates.threshold)
+        return hold_evaluation(answer, message.args, message.payloads, hold)
 
     def secure_sum(self, caller: RoleInstanceID, message: Message) -> Any:
         """Return the client's message in one phase of the caller's secure sum."""
