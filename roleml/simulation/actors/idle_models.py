@@ -124,7 +124,10 @@ class IdleModels:
             self._running[role] += 1
 
     def end_use(self, role: object, elements: Mapping[str, object]) -> None:
-        """End one use. After the last one, the models in these elements, given by name, may be freed."""
+        """Record that a handler of `role` has ended. After its last one, its models count as idle.
+
+        `elements` are the role's elements by name. Over the memory limit, the oldest idle models are freed.
+        """
         with self._lock:
             self._running[role] -= 1
             if self._running[role]:

@@ -134,7 +134,10 @@ class ClientLoops:
         return self._outcome_bytes < most_bytes and self._running_count < max(MOST_LOOPS, cores + 1)
 
     def _queue_spare_loop(self) -> None:
-        """Give the pool a further loop, unless one is in its queue already, or would have nothing to do."""
+        """Ask the thread pool for one more thread that runs the clients' waiting tasks.
+
+        Do nothing if such a request is still queued, or if no task may begin now.
+        """
         with self._changed:
             if self._has_spare_loop or not self._may_begin_task():
                 return

@@ -115,9 +115,10 @@ class StackMember:
         return self._training.epoch != self._epoch_before
 
     def finished_params(self) -> dict[str, Any] | None:
-        """Return the stack's values for the weights in the request, or None if the task needs a model.
+        """Return the client's trained parameters, if they can be sent without loading them into a model.
 
-        It needs one for remaining epochs, an algorithm, steps for updates, or any state beside these weights.
+        Return None if epochs remain, if the request has an algorithm or update steps, or if the training
+        has left any state beside the parameters in the request.
         """
         request = self._request
         if self._is_outdated or not 0 < len(self._results) == request.num_epochs:

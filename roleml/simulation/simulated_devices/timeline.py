@@ -50,7 +50,10 @@ class Timeline:
         return time.monotonic() - self._begin_s
 
     def begin(self, begin_s: float | None = None) -> None:
-        """Start the time, now or at this value of `time.monotonic()`, which all processes share."""
+        """Start the simulated devices' clock, and run the actions that have waited for its start.
+
+        Its zero is now, or `begin_s`: a value of `time.monotonic()`, which a machine's processes share.
+        """
         self._begin_s = time.monotonic() if begin_s is None else begin_s
         while self._at_begin:
             self._at_begin.pop(0)()

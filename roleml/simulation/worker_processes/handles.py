@@ -178,7 +178,10 @@ class Worker(BaseWorker):
             on_error.pop_all()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
-        """Wait for the answer to the call `stop`, and end the process. After a failure, with a timeout."""
+        """Wait for the worker's reply `stopped` to the request to stop, and end its process.
+
+        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`.
+        """
         value: Stopped | None = None
         try:
             value = stopped.get(STOP_AFTER_FAILURE_S if failed else None)
