@@ -418,7 +418,8 @@ class Context(NamedTuple):
     profile: ActorProfile
     #: true if `seed` was configured, and not chosen at random
     seeded: bool = False
-    #: in a simulation: the group trainer that stands for a client, by the name of the client
+    #: In a simulation: the trainer that answers for a client, by the client's name. It is a group trainer, or
+    #: the client's own if the simulation restarts its actor after a loss. These clients count as online.
     group_trainers: Mapping[str, RoleInstanceID] = MappingProxyType({})
 
     @staticmethod

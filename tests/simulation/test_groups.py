@@ -411,6 +411,19 @@ def test_an_own_step_that_uses_its_role_has_a_real_one(step, uses_role, groups):
     assert bool(groups) != uses_role
 
 
+@pytest.mark.parametrize("own", ["step", "trainer"])
+def test_a_stack_is_not_refused_if_own_code_needs_separate_actors(own, caplog):
+    updates = [f"{HERE}.Logging"] if own == "step" else []
+    config = configuration(updates=updates, rounds=1)
+    trainer_spec = config["roles"]["client.*"]["trainer"]
+    trainer_spec["options"] = {"updates": updates}
+    if own == "trainer":
+        trainer_spec["class"] = f"{HERE}.MixingTrainer"
+    stacked = simulate(config, stack=4)
+    assert stacked.result["weights"] == simulate(config).result["weights"]
+    assert "trained one after the other, as separate actors" in caplog.text
+
+
 def test_a_call_to_a_single_client_of_a_group_names_the_declaration():
     with pytest.raises(HandlerError, match=r"is not an actor in this simulation; .* 'asks_only_pools'"):
         simulate(with_role(configuration(), "configurator", Untruthful))

@@ -44,7 +44,7 @@ trainings = iter(range(1, 1000))
 
 def count_training():
     if os.environ.get("DIES_AT") == str(next(trainings)):
-        os.kill(os.getpid(), signal.SIGKILL)
+        os.kill(os.getpid(), getattr(signal, os.environ.get("DIES_OF", "SIGKILL")))
 
 
 class Learner(Model):
@@ -80,6 +80,7 @@ LEARNERS = (
     .replace("FLCoordinator", "FLCoordinator\n      options: {rounds: 3, clients: 1.0}")
     .replace("conductor: MODULE.Commands, commands: [train]", "commands: [call coordinator run]")
 )
+OWN_LEARNERS = re.sub(r"[\w.]*EpochTrainer", "MODULE.OwnTrainer", LEARNERS)
 
 
 @pytest.fixture(autouse=True)
@@ -157,16 +158,21 @@ def test_checkpoints_outlast_lost_workers_and_resume_with_any_number_of_them(
 
 
 @pytest.mark.slow
-def test_trainers_of_ones_own_keep_their_checkpoints_at_the_first_machine(
-    start: Start, double_url: str, tmp_path: Path
+def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
+    start: Start, double_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    start()
-    experiment = load(tmp_path, re.sub(r"[\w.]*EpochTrainer", "MODULE.OwnTrainer", LEARNERS))
+    start(DIES_AT="2")
+    start(DIES_AT="11", DIES_OF="SIGINT")  # by then, it has some clients of the first
+    experiment = load(tmp_path, OWN_LEARNERS)
     saving = experiment.changed(actor={"checkpoint": str(tmp_path / "saved"), "resume": True})
     run(saving.changed(settings={"rounds": 1}))
-    remote = run(saving.changed(settings={"rounds": 2}, remote_workers=1), broker=double_url)
+    remote = run(saving.changed(settings={"rounds": 5}, remote_workers=2), broker=double_url)
     assert "is a trainer of your own" in remote.why_separate
-    assert run(saving).result == run(load(tmp_path, LEARNERS)).result
+    assert caplog.text.count("the others take over its clients") == 2
+    undisturbed = load(tmp_path, LEARNERS)
+    assert remote.result == run(undisturbed.changed(settings={"rounds": 5})).result
+    longer = {"rounds": 6}
+    assert run(saving.changed(settings=longer)).result == run(undisturbed.changed(settings=longer)).result
 
 
 @pytest.mark.slow
@@ -190,13 +196,18 @@ def test_clients_without_a_model_of_their_own_outlast_their_worker(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("config", "cause"),
+    [(LEARNERS, "has a model of its own"), (OWN_LEARNERS, "is a separate actor")],
+    ids=["group", "actors"],
+)
 def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
-    start: Start, double_url: str, tmp_path: Path
+    config: str, cause: str, start: Start, double_url: str, tmp_path: Path
 ) -> None:
     start(DIES_AT="7")
-    reason = r"has left the broker; .* client\d has a model of its own, and the run has no checkpoints"
+    reason = rf"has left the broker; .* client\d {cause}, and the run has no checkpoints"
     with pytest.raises(WorkerEndedError, match=reason):
-        run(load(tmp_path, LEARNERS).changed(remote_workers=1), broker=double_url)
+        run(load(tmp_path, config).changed(remote_workers=1), broker=double_url)
 
 
 def test_a_line_keeps_the_order_and_ends_with_the_other_station() -> None:

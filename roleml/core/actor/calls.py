@@ -204,7 +204,8 @@ class Calls:
     ) -> tuple[RoleInstanceID, RoleInstanceID, str, Message]:
         """Return the source, the target, the channel and the message of a call in their standard forms."""
         instance = target if isinstance(target, RoleInstanceID) else self.resolve(target)
-        if instance[0] in self._ctx.group_trainers:
+        answering = self._ctx.group_trainers.get(instance[0], instance)
+        if answering[0] != instance[0]:
             raise at_caller(CallerError(f"{instance} is not an actor in this simulation; {_SEPARATE}"))
         origin = self._origins.get((name, channel_name)) if type(channel_name) is str else None
         if origin is None:

@@ -158,9 +158,13 @@ class Host:
 
     def _build_dormant(self, name: str, first: SimulatedProcess) -> SimulatedProcess:
         """Build a dormant actor during the run. `first` is an existing actor with the same roles."""
-        device = device_of(name, self._experiment.devices, self._experiment.seed)
+        return self._build_during_run(self._all_configs[name], first)
+
+    def _build_during_run(self, config: Mapping[str, Any], first: SimulatedProcess) -> SimulatedProcess:
+        """Build an actor with the folders and the seed of `first`, an existing actor with the same roles."""
+        device = device_of(config["name"], self._experiment.devices, self._experiment.seed)
         return SimulatedProcess(
-            self._all_configs[name],
+            config,
             self._broker,
             device,
             self._timeline,
@@ -191,11 +195,21 @@ class Host:
     def adopt(
         self, group: str, configs: Mapping[str, Mapping[str, Any]], states: Mapping[str, bytes]
     ) -> None:
-        """Let the trainer `group` take over the clients of a lost worker, with their saved `states`."""
-        trainer = self.processes[group].group
-        assert trainer is not None
+        """Take over the clients of a lost worker, which continue from their checkpoints or their `states`.
+
+        `group` names an actor of this host. If it has a group trainer, the clients join that. Otherwise, it
+        is a client itself, and each new client gets an actor like it.
+        """
+        existing = self.processes[group]
         self._feed.add_like(group, configs)
-        trainer.adopt(configs, states)
+        if existing.group is not None:
+            existing.group.adopt(configs, states)
+            return
+        for name, config in configs.items():
+            process = self._build_during_run(config, existing)
+            process.before_answer = existing.before_answer
+            self.processes = {**self.processes, name: process}  # other threads may iterate over the old one
+            process.start()
 
     def start(self, names: Collection[str]) -> None:
         """Start those of the named actors that this host has, in the order of their configurations."""
@@ -204,9 +218,10 @@ class Host:
                 process.start()
 
     def begin(self, begin_s: float) -> None:
-        """Start the time of the devices. It counts from this value of `time.monotonic()`.
+        """Begin the run: start the simulated devices' clock, whose zero is `begin_s` in `time.monotonic()`.
 
-        From now on, at most as many tasks compute at a time as there are processors for this process.
+        Until :meth:`stop`, this process limits the number of tasks that compute at a time, gives each one
+        thread of NumPy and torch, and leaves the existing objects out of garbage collections.
         """
         if self._feeds_logs:
             self._feed.include_info()

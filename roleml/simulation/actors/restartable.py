@@ -90,8 +90,8 @@ class SimulatedProcess:
         self.paced: set[str] = set()
         #: the role that stands for clients, if this is the actor of a group
         self.group: GroupTrainer | None = None
-        #: called after each task or service of the actor, before the caller gets the result
-        self.before_answer: Callable[[], object] | None = None
+        #: called with the actor after each of its tasks and services, before the caller gets the result
+        self.before_answer: Callable[[Actor], object] | None = None
         self._crashes_not_awaited = 0
         #: for each crash, whether a restart has followed
         self._restarts: queue.SimpleQueue[bool] = queue.SimpleQueue()
@@ -289,7 +289,7 @@ class SimulatedProcess:
             pace = partial(_nest_paces, self._pacer, pace)
         result = self._feed.pace(pace, request, work)
         if self.before_answer is not None and request.kind in (Kind.TASK, Kind.SERVICE):
-            self.before_answer()
+            self.before_answer(host)
         return result
 
     def _simulate_connection(self, transport: Transport) -> Transport:

@@ -44,13 +44,21 @@ class Grouping:
     trainers: Placement = field(default_factory=Placement)
     #: why the clients are separate actors, if they could have had groups
     objection: str = ""
-    #: True if the clients are separate actors only because of the user's trainer class or update step
-    has_own_trainers: bool = False
+    #: With remote workers: the trainer of each client that is a separate actor only because of the user's
+    #: trainer class or update step. Such an actor only answers tasks, so another worker can restart it.
+    movable_actors: dict[str, RoleInstanceID] = field(default_factory=dict)
     #: the number of roles in the configurations of all these clients
     role_count: int = 0
 
     def actor_configs(self, all_configs: Configs, dormant: Collection[str]) -> Iterator[Mapping[str, Any]]:
         """Yield the configurations of the actors to build, with each group in its first client's place."""
+        if self.movable_actors:
+            for name, own_config in all_configs.items():
+                if name in self.movable_actors:
+                    yield own_config
+                else:
+                    yield {**own_config, GROUPS: self.movable_actors}
+            return
         if not self.members:
             yield from (all_configs[name] for name in all_configs if name not in dormant)
             return
@@ -122,7 +130,10 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
                 continue
             reason = _why_role_is_needed(role)
             if reason:
-                return Grouping(objection=f"{_role_title(names[0], role)} {reason}", has_own_trainers=True)
+                movable = {}
+                if experiment.remote_workers:
+                    movable = {name: RoleInstanceID(name, role.name) for name in clients}
+                return Grouping(objection=f"{_role_title(names[0], role)} {reason}", movable_actors=movable)
     return grouping
 
 

@@ -20,6 +20,8 @@ from roleml.simulation.groups.workload import Workload
 
 #: The limit for a state without checkpoints. The state of a generator that shuffles has about 3,000 bytes.
 MOST_BYTES = 32_000
+#: The reason why a client with the step `secure-sum` cannot continue on another worker.
+HAS_MASKS = "takes part in secure sums, whose masks are never stored"
 
 
 class State(NamedTuple):
@@ -62,7 +64,7 @@ class StateExporter:
         """Return the state of a client whose task has ended."""
         objection = ""
         if any(training.updates.summed for training in client.trainings.values()):
-            objection = "takes part in secure sums, whose masks are never stored"
+            objection = HAS_MASKS
         if self.folder is not None:
             return State(self.read_unsent_checkpoint(client.ctx.profile.name), objection)
         if not self._can_group_move:  # one objection holds for the whole group

@@ -114,7 +114,10 @@ class Hosts:
         configs = self._configs = {
             each["name"]: _with_absolute_folders(each) for each in grouping.actor_configs(every, dormant)
         }
-        shares = divide_among_workers(configs, experiment.workers + experiment.remote_workers)
+        movable_configs = {name: configs[name] for name in grouping.movable_actors}
+        shares = divide_among_workers(
+            movable_configs or configs, experiment.workers + experiment.remote_workers
+        )
         self._remote_shares = shares[: experiment.remote_workers]
         self._local_shares = shares[experiment.remote_workers :] if experiment.workers > 1 else []
         if self.bare:
@@ -129,7 +132,7 @@ class Hosts:
         self.here.add_dormant(dormant, every)
         self.here.returned = self._report_end_of_run
         self.here.logged = self._record_item
-        self._rescue = Rescue(experiment, grouping, every, self.here, self._fail_run)
+        self._rescue = Rescue(experiment, grouping, shares, every, self.here, self._fail_run)
         #: the metrics of remote workers, which would be lost with them
         self._remote_metrics: list[Entry] = []
 
@@ -292,7 +295,7 @@ class Hosts:
                 process,
             )
             self._workers.append(worker)
-            if self._grouping.members:
+            if self._rescue.has_clients:
                 self._rescue.add(setup.configs[0]["name"], worker)
             if number == 1 and is_memory_scarce:
                 refuse_workers(count, worker.ask("measure").get())
@@ -305,8 +308,8 @@ class Hosts:
         """Wait until the workers on other machines have joined, and send each its actors."""
         groups = self._grouping.members
         store_states = None
-        if groups or self._grouping.has_own_trainers:
-            store_states = self._rescue.store_states
+        if self._rescue.has_clients:
+            store_states = self._rescue.store_actor_states
         joining = joined_workers(
             self._experiment, self._broker, len(self._remote_shares), store_states=store_states
         )
@@ -316,15 +319,13 @@ class Hosts:
         self._stack.enter_context(RunTasks(queues, logger.debug))
         for (title, line), names in zip(joined, self._remote_shares, strict=True):
             setup = self._setup_for(names)
-            on_lost = partial(self._rescue.handle_loss, names[0]) if groups else self._fail_run
+            on_lost = partial(self._rescue.handle_loss, names[0])
             worker = RemoteWorker(
                 title, line, setup, self._report_end_of_run, on_lost, self._record_remote_item
             )
             self._workers.append(worker)
-            if groups:
+            if self._rescue.has_clients:
                 self._rescue.add(names[0], worker)
-            else:
-                self._rescue.send_checkpoints(worker, names)
 
     def _connect_feeds(self) -> None:
         """Tell all hosts whether to keep their metrics, and which metrics and logs to send to the record."""

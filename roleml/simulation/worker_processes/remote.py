@@ -22,6 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import roleml
+from roleml.core.actor.actor import Actor
 from roleml.experiments.experiment import Experiment
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.messaging.lines import Line, Station
@@ -35,7 +36,7 @@ from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Host, Returned, Stopped
 from roleml.simulation.groups.roster import Configs
-from roleml.simulation.groups.states import StateExporter, checkpoint_of
+from roleml.simulation.groups.states import HAS_MASKS, StateExporter, checkpoint_of
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S
 from roleml.simulation.worker_processes.handles import Answer, BaseWorker, WorkerEndedError
@@ -46,8 +47,8 @@ SIMULATION = "simulation-for-workers"
 #: The interval at which a worker looks for a simulation.
 LOOK_S = 1.0
 
-#: Stores the `State` of each client at the main process, and returns when that is done.
-StoreStates = Callable[[Mapping[str, Any]], None]
+#: Stores the `State` of each client of the named group at the main process, and returns when that is done.
+StoreStates = Callable[[tuple[str, Mapping[str, Any]]], None]
 
 # in the main process
 
@@ -121,7 +122,10 @@ class RemoteWorker(BaseWorker):
         self._control.close()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:
-        """Wait for the answer to the call `stop`, and disconnect. After a failure, with a timeout."""
+        """Wait for the worker's reply `stopped` to the request to stop, and disconnect.
+
+        Return the reply, or None if none came. If the run has `failed`, wait at most `STOP_AFTER_FAILURE_S`.
+        """
         value: Stopped | None = None
         try:
             with suppress(queue.Empty, WorkerEndedError):  # it ends by itself when this process leaves
@@ -247,21 +251,28 @@ class _RemoteHost(Host):
         """Create the actors, and make them send the states of clients with or before their answers."""
         super().build()
         folder = self._folder if self._experiment.actor.get("checkpoint") else None
-        for name, process in self.processes.items():
+        for process in self.processes.values():
             if process.group is not None:
                 process.group.states = StateExporter(folder)
             elif folder is not None:
-                process.before_answer = partial(self._send_checkpoint, name)
+                process.before_answer = self._send_checkpoint
 
-    def _send_checkpoint(self, actor: str) -> None:
+    def _send_checkpoint(self, actor: Actor) -> None:
         """Let the main process store the checkpoint of a separate actor, if it has changed."""
+        name = actor.profile.name
+        objection = ""
+        for role in actor.roles.values():
+            update_steps = getattr(role, "updates", None)
+            if getattr(update_steps, "summed", False):
+                objection = HAS_MASKS
         with self._sending:  # an older file must not overtake a newer one
-            content = self._actor_states.read_unsent_checkpoint(actor)
-            if content is not None:
-                self._store_states({actor: (content, "")})
+            content = self._actor_states.read_unsent_checkpoint(name)
+            if content is not None or objection:
+                group = self._configs[0]["name"]  # as `Rescue` names the actors of this worker
+                self._store_states((group, {name: (content, objection)}))
 
     def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
-        """Let a group trainer take over the clients of a lost worker, with checkpoints on this machine."""
+        """Take over the clients of a lost worker, with checkpoints on this machine."""
         super().adopt(group, self._with_local_checkpoints(configs), states)
 
     def begin(self, begin_s: float) -> None:

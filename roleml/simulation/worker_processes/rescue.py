@@ -2,6 +2,10 @@
 
 Each reply of a remote group has the states of its clients, which are stored here before their answers count.
 A client that moves continues from that state, and gets the tasks again whose answers are missing.
+
+Clients that are separate actors send their checkpoints before they answer. Another worker restarts them from
+these, and the broker delivers their unanswered tasks again. In this module, the separate actors of one
+process also count as a group, which has the name of the first one.
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ class Rescue:
     """The failover for remote workers: it stores their clients' states, and moves clients after a loss.
 
     Args:
+        shares: the names of the actors that each worker hosts at the start.
         every: the configurations of all clients.
         end: gets the error if the run cannot continue.
     """
@@ -50,6 +55,7 @@ class Rescue:
         self,
         experiment: Experiment,
         grouping: Grouping,
+        shares: Sequence[list[str]],
         every: Configs,
         here: Host,
         end: Callable[[WorkerEndedError], object],
@@ -60,13 +66,21 @@ class Rescue:
         self._folder = experiment.checkpoint_folder(None)
         self._placement = grouping.trainers
         self._members = dict(grouping.members)
+        self._moves_actors = bool(grouping.movable_actors)
+        if self._moves_actors:
+            self._members = {names[0]: names for names in shares}
+        #: False if the workers host actors that can never move
+        self.has_clients = bool(self._members)
         #: the place of each group that has not moved
-        self._hosts: dict[str, Host | BaseWorker] = dict.fromkeys(grouping.members, here)
+        self._hosts: dict[str, Host | BaseWorker] = dict.fromkeys(self._members, here)
         self._lifelines: dict[str, Lifeline] = {}
         self._ends: dict[BaseWorker, tuple[Lifeline, Milestone]] = {}
         #: by client: its last state if there are no checkpoints, and why it cannot move
         self._states: dict[str, bytes] = {}
         self._objections: dict[str, str] = {}
+        if self._folder is None:
+            objection = "is a separate actor, and the run has no checkpoints"
+            self._objections = dict.fromkeys(grouping.movable_actors, objection)
         self._moving = threading.Lock()
         #: Clients move only in this time. Before it, the loss of a worker ends the run.
         self.is_running = False
@@ -76,15 +90,15 @@ class Rescue:
         self._hosts[group] = worker
         if isinstance(worker, RemoteWorker):
             lifeline = self._lifelines[group] = Lifeline(
-                self.store_states, partial(self._drop_failed_worker, group, worker)
+                self._store_states, partial(self._drop_failed_worker, group, worker)
             )
             self._placement.lifelines[RoleInstanceID(group, ROLE)] = lifeline
             self._ends[worker] = lifeline, Milestone()
-            self.send_checkpoints(worker, self._members[group])
+            self._send_checkpoints(worker, self._members[group])
 
     def handle_loss(self, group: str, error: WorkerEndedError) -> None:
         """Begin to move the clients of a lost group to others. Unless `is_running`, fail the run."""
-        if not self.is_running:
+        if not self.is_running or not self.has_clients:
             self._fail_run(error)
         elif self._lifelines[group].cut():
             threading.Thread(
@@ -108,7 +122,13 @@ class Rescue:
         else:
             self._lifelines[group].end(has_moved=False)
 
-    def store_states(self, states: Mapping[str, Any]) -> None:
+    def store_actor_states(self, group_and_states: tuple[str, Mapping[str, Any]]) -> None:
+        """Keep the states of a group's separate actors. Raises CheckpointError if its worker was given up."""
+        group, states = group_and_states
+        if not self._lifelines[group].store_unless_cut(states):
+            raise CheckpointError(f"the checkpoint of {', '.join(states)} comes from a worker that was lost")
+
+    def _store_states(self, states: Mapping[str, Any]) -> None:
         """Keep the client states of a remote reply: in checkpoint files if the run has them, or in memory.
 
         `states` maps each client to its serialised state, and to the reason why it cannot move, if any.
@@ -163,12 +183,13 @@ class Rescue:
             else:
                 with contextlib.suppress(WorkerEndedError):  # it is lost too, and they will move again
                     if isinstance(host, RemoteWorker):
-                        self.send_checkpoints(host, share)
+                        self._send_checkpoints(host, share)
                     host.ask("adopt", group, configs, states).get()
             self._members[group] = [*self._members[group], *share]
-            self._placement.update(dict.fromkeys(share, RoleInstanceID(group, ROLE)))
+            if not self._moves_actors:
+                self._placement.update(dict.fromkeys(share, RoleInstanceID(group, ROLE)))
 
-    def send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
+    def _send_checkpoints(self, worker: RemoteWorker, names: Iterable[str]) -> None:
         """Send a worker the checkpoints of these clients. Raises CheckpointError if one cannot be read."""
         if self._folder is None:
             return
