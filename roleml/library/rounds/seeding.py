@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.role.base import Role
+from roleml.library.compat import declared
 
 LIKE_THE_SERVER = {"model": "server/coordinator.model"}
 """With this as `_seeded_like`, a role's model has the same first weights as that of the classic server."""
@@ -49,13 +50,10 @@ def seeded_training(role: Role, step: int, model: Any, data: Any) -> Iterator[No
 
 def _may_hold_lock(model: Any, data: Any) -> bool:
     """Return True if foreign code is active during all steps: a model's `train`, or a dataset's generator."""
-    active_methods = [getattr(model, "train", None)]
-    for source in (data, getattr(data, "dataset", None)):
-        iterate = getattr(source, "__iter__", None)
-        if inspect.isgeneratorfunction(iterate):
-            active_methods.append(iterate)
-    modules = [str(getattr(method, "__module__", "")) for method in active_methods]
-    return not all(module.startswith("roleml.") for module in modules)
+    if not declared(model, "trains_as_usual"):
+        return True
+    sources = (data, getattr(data, "dataset", None))
+    return any(inspect.isgeneratorfunction(getattr(source, "__iter__", None)) for source in sources)
 
 
 def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
