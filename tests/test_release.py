@@ -29,6 +29,7 @@ WITHOUT_EXTRAS = [
     ("runs", "", None),
     ("report", "last", None),
     ("logs", "last", None),
+    ("help", "train", None),
     ("explain", "RML-L001", None),
     ("broker provision", "app/config.yaml --vhost app", None),
     ("broker down", "--folder node", None),
