@@ -28,7 +28,6 @@ MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
 BENCHMARKS: dict[str, list[str]] = {
-    "real_models": [],
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
@@ -36,7 +35,7 @@ BENCHMARKS: dict[str, list[str]] = {
     "week": [],
 }
 #: the benchmarks whose number of runs for each program can be set
-WITH_TURNS = ("real_models", "simulation")
+WITH_TURNS = ("simulation",)
 WORSE = 1.15
 
 
