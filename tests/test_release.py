@@ -69,7 +69,11 @@ os.dup2(1, 2)
 os.environ["ROLEML_PICKLE_KEY"] = "k" * 64
 for line in sys.argv[1].splitlines():
     print("===", line)
-    print("exit code", main(line.split()))
+    try:
+        code = main(line.split())
+    except SystemExit as end:  # argparse ends the program after it has printed help
+        code = end.code
+    print("exit code", code)
 """
 
 
