@@ -41,16 +41,10 @@ _CONTROLLERS = (
 def available_bytes() -> float:
     """Return the memory that this process can get, within the limits of its machine, container or job."""
     free = _read_numbers(Path("/proc/meminfo")).get("MemAvailable", math.inf) * 1024
-    return min(
-        [
-            free,
-            *(
-                _bytes_left_in_cgroup(folder, each)
-                for each in _CONTROLLERS
-                for folder in _cgroup_folders(each)
-            ),
-        ]
-    )
+    for controller in _CONTROLLERS:
+        for folder in _cgroup_folders(controller):
+            free = min(free, _bytes_left_in_cgroup(folder, controller))
+    return free
 
 
 def is_plenty_for(workers: int) -> bool:

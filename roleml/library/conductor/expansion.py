@@ -201,8 +201,11 @@ def _relationships(template: Mapping[str, Any], actors: _Actors) -> dict[str, di
             for name, targets in rules.items():
                 members = relationships.setdefault(actor, {}).setdefault(name, [])
                 for target in _listed(targets):
-                    other, slash, role = target.rpartition("/")
-                    found = _instance_ids(match(other if slash else target), role if slash else name)
+                    actor_pattern, slash, role = target.rpartition("/")
+                    if not slash:  # the role has the name of the relationship
+                        actor_pattern = target
+                        role = name
+                    found = _instance_ids(match(actor_pattern), role)
                     known = set(map(str, members))
                     if known:
                         found = [member for member in found if str(member) not in known]

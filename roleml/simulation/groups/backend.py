@@ -69,7 +69,7 @@ class Placement(dict[str, RoleInstanceID], PoolBackend):
         return summable
 
     def _groups_whose_sum_pays(self, requests: Messages, arrays: Mapping[str, Any]) -> set[RoleInstanceID]:
-        """Return the groups whose exact sum of these arrays is no larger than their single updates."""
+        """Return the groups whose exact sum of these arrays is at most as large as their single updates."""
         sum_bytes = _EXACT_BYTES * sum(math.prod(getattr(array, "shape", ())) for array in arrays.values())
         update_bytes = payload_bytes(arrays)
         groups = set()

@@ -86,7 +86,7 @@ class StateExporter:
         return checkpoint_of(self.folder, name).read_bytes()
 
     def _unsent_version(self, name: str) -> _FileVersion | None:
-        """Return the version of a client's checkpoint, or None if there is none, or it has been sent."""
+        """Return the version of a client's checkpoint, or None if that file is missing or has been sent."""
         if self.folder is None:
             return None
         path = checkpoint_of(self.folder, name)
@@ -134,7 +134,7 @@ def restore_state(client: ClientRecord, content: bytes) -> None:
 
 
 def _describe_unsaved_state(workload: Workload) -> str:
-    """Name an element or algorithm that may have a state but cannot export it. Return "" if there is none."""
+    """Name an element or algorithm that may have a state but cannot export it, or return an empty string."""
     from roleml.library.algorithms.registry import unsaved_attributes  # needs NumPy
     from roleml.library.rounds.memory import Memory
 

@@ -125,7 +125,7 @@ class Timeline:
         return bool(self._due) and (self._hurrying.is_set() or self._due[0][0] <= self.now_s)
 
     def _seconds_to_next_action(self) -> float | None:
-        """Return the time until the earliest scheduled action, or None if there is none."""
+        """Return the time until the earliest scheduled action, or None if nothing is scheduled."""
         if not self._due:
             return None
         return min(self._due[0][0] - self.now_s, threading.TIMEOUT_MAX)

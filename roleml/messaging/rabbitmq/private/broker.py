@@ -125,7 +125,6 @@ class PrivateBroker:
         Raises:
             BrokerNotUpError: a node ended, or took longer than two minutes. All nodes were stopped.
         """
-        require_posix("the private broker")
         if self.running() is None:
             self.stop()  # the port mapper of a broker that has crashed
         password = self.password()
