@@ -28,6 +28,7 @@ MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, and their arguments
 BENCHMARKS: dict[str, list[str]] = {
+    "real_models": [],
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
@@ -35,7 +36,7 @@ BENCHMARKS: dict[str, list[str]] = {
     "week": [],
 }
 #: the benchmarks whose number of runs for each program can be set
-WITH_TURNS = ("simulation",)
+WITH_TURNS = ("real_models", "simulation")
 WORSE = 1.15
 
 

@@ -1,6 +1,6 @@
 """The five simulations of `workloads.py` in RoleML, with and without workers, and in pfl-research.
 
-    .venv-bench/bin/python benchmarks/real_models.py
+    make bench ARGS="--only real_models"
 
 The programs take turns, each in a new process. RoleML has its default settings. pfl-research runs with one
 thread of torch and with all, and the faster of the two counts.
