@@ -17,10 +17,11 @@ from typing import Any
 from urllib.parse import quote
 
 from roleml.messaging.rabbitmq.connection import first_host
-from roleml.messaging.rabbitmq.private.node import HERE, NodeFiles, Ports, free_ports, speaks_amqp
+from roleml.messaging.rabbitmq.private.node import HERE, NodeFiles, Ports, speaks_amqp
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.broker.administration import Administration
 from tests.broker.console import SOURCE, Console
+from tests.broker.ports import free_ports
 
 START_DEADLINE_S = 90.0
 STOP_DEADLINE_S = 20.0

@@ -22,7 +22,8 @@ from roleml.messaging.rabbitmq.admin.tls import certificate_ends
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import Actors, wait_until
-from tests.broker.node import Node, free_ports
+from tests.broker.node import Node
+from tests.broker.ports import free_ports
 from tests.proxy import TunnelProxy, serving
 
 ROOT = Path(__file__).parents[2]

@@ -12,11 +12,11 @@ import pika
 import pytest
 
 from roleml.library.recorder.entries import RECORD, read_record
-from roleml.messaging.rabbitmq.private.node import free_ports
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import wait_until
 from tests.broker.client import channel_to
 from tests.broker.node import Node
+from tests.broker.ports import free_ports
 from tests.compose.stack import ROOT, filled, services
 from tests.programs import Program, run_program
 

@@ -354,7 +354,8 @@ class Connection:
 
     def _pause(self) -> None:
         longest = min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2 ** min(self._attempt, 10))
-        self._stop_asked.wait(longest * random.uniform(0.5, 1.0))
+        share = random.SystemRandom().uniform(0.5, 1.0)  # the global generator belongs to the user's seed
+        self._stop_asked.wait(longest * share)
 
     def _hang_up(self) -> None:
         self._ioloop.hang_up()

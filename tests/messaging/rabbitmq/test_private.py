@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, call
@@ -149,9 +150,16 @@ def test_nothing_starts_with_a_wrong_file_or_a_used_port(
 
 def test_free_ports_are_different_and_unused(monkeypatch: pytest.MonkeyPatch) -> None:
     drawn: Any = iter([1, 1, 2, 3, 4])
-    monkeypatch.setattr("roleml.messaging.rabbitmq.private.node.random", Mock(choice=lambda _: next(drawn)))
+    monkeypatch.setattr("roleml.messaging.rabbitmq.private.node.secrets", Mock(choice=lambda _: next(drawn)))
     monkeypatch.setattr("roleml.messaging.rabbitmq.private.node.is_free", lambda port: port != 2)
     assert free_ports(2) == [1, 3]
+
+
+def test_free_ports_neither_follow_nor_advance_the_seeded_generator() -> None:
+    state = random.getstate()
+    first = free_ports(8)
+    assert random.getstate() == state
+    assert free_ports(8) != first
 
 
 def test_a_server_is_a_release_or_a_root_file_system(tmp_path: Path) -> None:

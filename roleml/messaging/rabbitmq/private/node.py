@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
+import secrets
 import socket
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -133,7 +133,7 @@ def free_ports(count: int) -> list[int]:
     """Return ports that are currently unused."""
     ports: list[int] = []
     while len(ports) < count:
-        port = random.choice(PORTS)
+        port = secrets.choice(PORTS)  # with `random`, programs with the same seed would get the same ports
         if is_free(port) and port not in ports:
             ports.append(port)
     return ports
