@@ -55,7 +55,8 @@ class TrainKeywords(TypedDict, total=False):
     pretrained model."""
     lr: Number | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
     """the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: 0.1,
-    warmup: 5}}; by default 0.05 for sgd, and else the optimiser's."""
+    warmup: 5}}; by default the model's own rate, such as 0.2 for mlp; for a model without one, 0.05 with
+    sgd, and else the optimiser's default."""
     fit: str | Callable[..., Any] | None
     """your function for one epoch: fit(model, batches), or with a third 'optimizer'."""
     evaluate: str | Callable[..., Any] | None

@@ -151,7 +151,8 @@ class Training(DataOptions):
         Any,
         Option(
             "the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: "
-            "0.1, warmup: 5}}; by default 0.05 for sgd, and else the optimiser's",
+            "0.1, warmup: 5}}; by default the model's own rate, such as 0.2 for mlp; for a model without "
+            "one, 0.05 with sgd, and else the optimiser's default",
             group=HelpGroup.ROUNDS,
             config_type=NumberOrSchedule(Number(minimum=0, above=True)),
             python_type=f"Number | {_SCHEDULE_TYPES}",
