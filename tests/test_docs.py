@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import configparser
 import importlib.util
+import json
 import re
 import shlex
 import signal
@@ -138,6 +139,7 @@ WITH_CODE = [page for page in MANUAL if code_blocks(page, "python")]
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
 #: The commands whose output on a page must be the real one.
 SHOWN = {
+    "architectures.md": ["roleml train digits --model mlp --clients 4 --alpha 0.5 --rounds 20 --baselines"],
     "testing.md": ["roleml sweep bank.yaml"],
     "first-roles.md": ["roleml simulate screening.yaml"],
     "tables.md": ["roleml stats examples/clinics"],
@@ -151,6 +153,8 @@ PRINTS = {
     "testing.md": [r"2 passed", r"1 of 2 runs failed"],
     "concepts.md": [r"train2"],
     "peers.md": [r"'round': 10, 'total': array\(\[20\., 20\., 20\.\]\)"],
+    "library-roles.md": [r"trained on \d+ samples, accuracy 0\.[89]"],
+    "plug-into-train.md": [r"round 5/5 +accuracy 0\.9"],
     "read-a-run.md": [r"client3 decided 4 of 4 rounds: 78 s uploading, 0\.42 s training"],
     "checkpoints.md": [r"round 3/3", r"round 5/5"],
 }
@@ -179,6 +183,23 @@ def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Pat
         assert re.search(pattern, said), said
     for command in SHOWN.get(page.name, []):
         assert set(shown_output(page, command)) <= set(said.splitlines()), said
+
+
+@pytest.mark.parametrize(
+    ("architecture", "metric"),
+    [("push_sum.PushSum", "val_own_accuracy"), ("distillation.Distillation", "clients.val_accuracy")],
+)
+@pytest.mark.usefixtures("warm_starts")
+def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
+    architecture: str, metric: str, tmp_path: Path
+) -> None:
+    prepare(tmp_path, DOCS / "write-roles/peers.md")
+    train = f"roleml train digits --model mlp --clients 2 --rounds 2 --architecture {architecture}"
+    type_in(tmp_path, [f"{train} --lr '[0, 0.2]' --output run"])
+    records = map(json.loads, (tmp_path / "run/record.jsonl").read_text(encoding="utf-8").splitlines())
+    first, second = [each[metric] for each in records if metric in each]
+    assert first < 0.2, "a rate of 0 leaves the models untrained"
+    assert second > 0.3, "one epoch takes them well above chance"
 
 
 def test_each_reason_not_to_run_a_command_and_each_expected_output_is_used() -> None:
