@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import platform
 import shlex
 import subprocess
@@ -49,7 +50,8 @@ def own_modules(sources: Iterable[str]) -> dict[str, bytes]:
             continue
         stem = Path(file).stem if name == "__main__" else name.replace(".", "/")
         for path in (f"{stem}.py", f"{stem}/__init__.py"):  # not those of an environment within the folder
-            if any(Path(folder, path) == Path(file) for folder in folders) and Path(file).is_file():
+            places = [os.path.normpath(os.path.join(folder, path)) for folder in folders]
+            if os.path.normpath(file) in places and os.path.isfile(file):
                 modules[path] = Path(file).read_bytes()
     return dict(sorted(modules.items()))
 

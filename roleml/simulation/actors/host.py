@@ -29,6 +29,7 @@ from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
 from roleml.shared.interfaces import Runnable
+from roleml.simulation.actors.allocator import reuse_freed_memory
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
 from roleml.simulation.actors.idle_models import IdleModels
@@ -225,6 +226,7 @@ class Host:
         """
         if self._feeds_logs:
             self._feed.include_info()
+        reuse_freed_memory()
         gc.freeze()
         self._resume_garbage_collection()
         self._restore_thread_counts = _compute_in_one_thread()

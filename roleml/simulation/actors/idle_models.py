@@ -10,7 +10,6 @@ these models stay in memory.
 
 from __future__ import annotations
 
-import ctypes
 import hashlib
 import logging
 import os
@@ -33,6 +32,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.interfaces import Runnable
 from roleml.shared.types import is_instance
+from roleml.simulation.actors.allocator import return_freed_memory
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -224,8 +224,7 @@ class IdleModels:
             if self._freed < TRIM_BYTES:
                 return
             self._freed = 0
-        if _malloc_trim is not None:
-            _malloc_trim(0)
+        return_freed_memory()
 
 
 def _replaced_params(role: object) -> Collection[str]:
@@ -298,9 +297,3 @@ class _StateFiles:
         """Delete all files."""
         if self._folder is not None:
             self._folder.cleanup()
-
-
-try:
-    _malloc_trim: Callable[[int], object] | None = ctypes.CDLL(None).malloc_trim
-except (AttributeError, TypeError, OSError):  # not the C library of GNU
-    _malloc_trim = None

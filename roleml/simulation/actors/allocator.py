@@ -1,0 +1,30 @@
+"""Hints to the memory allocator of the GNU C library. With another C library, they have no effect."""
+
+from __future__ import annotations
+
+import ctypes
+from collections.abc import Callable
+
+#: The allocator would adapt to blocks of up to 32 MiB, but each thread then keeps more.
+_LARGEST_REUSED_BYTES = 16 * 2**20
+
+try:
+    _malloc_trim: Callable[[int], object] | None = ctypes.CDLL(None).malloc_trim
+except (AttributeError, TypeError, OSError):
+    _malloc_trim = None
+
+
+def reuse_freed_memory() -> None:
+    """Let each thread keep up to 32 MiB of freed memory, so that its next training step can reuse it.
+
+    Otherwise, the activations of each step go back to the system, and the next step has a page fault for each
+    of their pages. The allocator keeps twice as much as the largest block that has been freed so far: see the
+    "dynamic mmap threshold" in mallopt(3). It does not adapt if the user has set its limits.
+    """
+    bytes(_LARGEST_REUSED_BYTES)  # its pages are never touched, so it takes no memory
+
+
+def return_freed_memory() -> None:
+    """Give the memory that the allocator keeps back to the system."""
+    if _malloc_trim is not None:
+        _malloc_trim(0)
