@@ -10,6 +10,7 @@ from roleml.experiments.short_form.options import FEDERATED
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.posix import has_posix
+from roleml.shared.shares import share_of
 from roleml.simulation import memory
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.forking import prepare_for_fork
@@ -81,7 +82,7 @@ def _cohort_size(experiment: Experiment) -> int:
     if isinstance(per_round, int):
         return min(per_round, clients)
     if isinstance(per_round, float):
-        return round(per_round * clients)
+        return share_of(clients, per_round)
     return clients
 
 
