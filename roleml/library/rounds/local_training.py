@@ -380,6 +380,24 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
         yield hyperparams
 
 
+class ParamLoader:
+    """The loading of a server's parameters into one client's model. It reads the model's names only once."""
+
+    def __init__(self) -> None:
+        #: the names of the model's parameters; known after the first named ones have been loaded
+        self.names: frozenset[Any] | None = None
+
+    def load(self, model: Any, params: Any) -> frozenset[Any]:
+        """Load parameters like `load_params`. Return the names of those that were replaced, if any."""
+        if not isinstance(params, Mapping):
+            model.set_params(params)
+            return frozenset()
+        if self.names is None:
+            self.names = names_of(model)
+        load_params(model, params, self.names)
+        return self.names.intersection(params)
+
+
 def names_of(model: Any) -> frozenset[Any]:
     """Return the names of a model's parameters, if they have names."""
     if hasattr(type(model), "params_in_place"):

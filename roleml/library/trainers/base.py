@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import cached_property
 from typing import Any
 
@@ -17,8 +17,8 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import Kind, TrainableModel
 from roleml.library.models.entries import Entries
-from roleml.library.rounds.local_training import load_params, names_of
-from roleml.library.trainers.local_testing import LocalTester, restoring_model
+from roleml.library.rounds.local_training import ParamLoader
+from roleml.library.trainers.local_testing import LocalTester
 from roleml.library.trainers.saved_state import params_to_save
 
 SENDS_ONLY_NOISE = "protects its data, and sends nothing but updates with noise"
@@ -37,8 +37,7 @@ class BaseModelMaintainer(Role):
     def __init__(self) -> None:
         super().__init__()
         self.lock = threading.RLock()
-        #: the names of the model's parameters; known after the first update
-        self._names: frozenset[Any] | None = None
+        self._param_loader = ParamLoader()
         #: the names of the parameters that the next update will replace before they are used. In a
         #: simulation, an idle trainer does not keep them: see `Freeable`.
         self.replaced_params: frozenset[Any] = frozenset()
@@ -121,8 +120,9 @@ class BaseModelMaintainer(Role):
         """
         self.require_public()
         with self.lock:
+            loaded_model = self.__tester.loaded(update, self._personal_state())
             answer, metrics = self.__tester.evaluate(
-                self._tested(update), self.dataset_test, validation_data(self), part, scores
+                loaded_model, self.dataset_test, validation_data(self), part, scores
             )
         if metrics is not None:
             self._report_test(metrics)
@@ -133,7 +133,7 @@ class BaseModelMaintainer(Role):
 
     @cached_property
     def __tester(self) -> LocalTester:
-        return LocalTester(self, self.model)
+        return LocalTester(self, self.model, self._param_loader)
 
     def _receive(self, caller: RoleInstanceID, update: Any) -> frozenset[Any]:
         """Load parameters like `_start_from`, or with `apply_update` if that does more."""
@@ -147,21 +147,8 @@ class BaseModelMaintainer(Role):
 
         Return the names of the parameters that were replaced, if they have names.
         """
-        model = self.model()
-        if not isinstance(update, Mapping):
-            model.set_params(update)
-            return frozenset()
-        if self._names is None:
-            self._names = names_of(model)
-        load_params(model, update, self._names)
-        return self._names & update.keys()
+        return self._param_loader.load(self.model(), update)
 
-    @contextmanager
-    def _tested(self, update: Any) -> Iterator[None]:
-        """Make the model that is to be evaluated available as `model` within the context."""
-        if update is None:
-            yield
-        else:
-            with restoring_model(self.model()):
-                self._start_from(update)
-                yield
+    def _personal_state(self) -> Any:
+        """Return the state of a model that an algorithm keeps for this role alone, or None."""
+        return None

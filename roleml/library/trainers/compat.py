@@ -38,7 +38,7 @@ def _train2_by_train(self: Any, caller: RoleInstanceID, args: Args, payloads: Pa
             self.replaced_params = frozenset()
     trained = self.train(caller, options, {})  # as a handler
     if isinstance(update, Mapping) and isinstance(trained, Mapping):
-        kept = (self._names or named(self.model().get_params()).keys()) - update.keys()
+        kept = (self._param_loader.names or named(self.model().get_params()).keys()) - update.keys()
         trained = {name: value for name, value in trained.items() if name not in kept}
     answer = {"update": trained, "data_size": self._data_size(caller)}
     return answer if _form(trained) == _form(update) else {**answer, "own_form": True}

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
@@ -20,7 +19,6 @@ from roleml.library.rounds.memory import Memory
 from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.secure.role import HeldTerms
 from roleml.library.trainers.compat import answer_with_own_train
-from roleml.library.trainers.local_testing import restoring_model
 from roleml.library.trainers.saved_state import restore_shuffling, shuffling_states
 from roleml.library.trainers.summing import SummingTrainer, for_sum, update_for_sum
 
@@ -160,15 +158,8 @@ class EpochTrainer(SummingTrainer):
     def _held(self) -> HeldTerms:
         return self.round_memory()
 
-    @contextmanager
-    def _tested(self, update: Any) -> Iterator[None]:
-        if (personal := self.round_memory().algorithm.personal) is None:
-            with super()._tested(update):
-                yield
-        else:
-            with restoring_model(self.model()):
-                self.model().load_state_dict(personal)
-                yield
+    def _personal_state(self) -> Any:
+        return self.round_memory().algorithm.personal
 
 
 class _AtRole:

@@ -13,6 +13,7 @@ from roleml.core.role.types import Stateful
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.models.bases import Testable
 from roleml.library.rounds.current_client import as_client
+from roleml.library.rounds.local_training import ParamLoader
 from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.uncertainty import has_groups
 
@@ -20,9 +21,10 @@ from roleml.library.rounds.uncertainty import has_groups
 class LocalTester:
     """The tests of one client. Use it in one thread at a time."""
 
-    def __init__(self, role: Role, get_model: Callable[[], Any]) -> None:
+    def __init__(self, role: Role, get_model: Callable[[], Any], loader: ParamLoader) -> None:
         self._role = role
         self._get_model = get_model
+        self._loader = loader
         self._passes = Passes()
 
     def test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
@@ -43,6 +45,23 @@ class LocalTester:
             return metrics, 1
         return metrics, self._passes.samples
 
+    @contextmanager
+    def loaded(self, update: Any, personal: Any) -> Iterator[None]:
+        """Give the model an algorithm's `personal` state, or else the parameters in `update`, within a block.
+
+        If both are None, the model stays as it is.
+        """
+        if personal is None and update is None:
+            yield
+            return
+        model = self._get_model()
+        with restoring_model(model):
+            if personal is None:
+                self._loader.load(model, update)
+            else:
+                model.load_state_dict(personal)
+            yield
+
     def evaluate(
         self,
         loaded_model: AbstractContextManager[None],
@@ -53,7 +72,7 @@ class LocalTester:
     ) -> tuple[dict[str, Any], dict[str, Any] | None]:
         """Return the answer to the task `evaluate`, and the metrics to report, or None if no test has run.
 
-        Within the context `loaded_model`, the model must have the parameters that are to be tested.
+        `loaded_model` is a context from `loaded`, which has not been entered.
         """
         self._role.require(part in (None, "test"), f"'part' is {part!r}; write test, or leave it out")
         answer: dict[str, Any] = {"data_size": 0, "metrics": {}}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from typing import Any, cast
 
@@ -14,18 +14,12 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import ROUND_HINT
 from roleml.core.role.metrics import METRICS
 from roleml.core.role.types import Message
-from roleml.library.rounds.local_training import (
-    LocalTrainer,
-    Request,
-    drop_unused_gradients,
-    load_params,
-    names_of,
-)
+from roleml.library.rounds.local_training import LocalTrainer, ParamLoader, Request, drop_unused_gradients
 from roleml.library.rounds.memory import Memory
 from roleml.library.secure.role import machine_has_keys
 from roleml.library.trainers.alone import LoneRun
 from roleml.library.trainers.base import SENDS_ONLY_NOISE
-from roleml.library.trainers.local_testing import LocalTester, restoring_model
+from roleml.library.trainers.local_testing import LocalTester
 from roleml.library.trainers.saved_state import params_to_save, restore_shuffling, shuffling_states
 from roleml.library.trainers.summing import (
     REVEALS_ONLY_SUMS,
@@ -66,7 +60,7 @@ class ClientTraining(LocalTrainer):
         #: how often the role would have emitted each event, for the client's report
         self.event_counts: Counter[str] = Counter()
         self._log_metrics = log_metrics
-        self._param_names: frozenset[Any] | None = None
+        self._param_loader = ParamLoader()
 
     # the tasks
 
@@ -112,43 +106,19 @@ class ClientTraining(LocalTrainer):
 
     @cached_property
     def _tester(self) -> LocalTester:
-        return LocalTester(self._role, self.workload.model)
+        return LocalTester(self._role, self.workload.model, self._param_loader)
 
     def _evaluate(
         self, update: Any = None, part: str | None = None, scores: Sequence[str] = ()
     ) -> dict[str, Any]:
         validation_data: Any = self.workload.element("dataset-validation")
+        loaded_model = self._tester.loaded(update, self.memory().algorithm.personal)
         answer, metrics = self._tester.evaluate(
-            self._loaded_for_test(update), self.workload.dataset_test, validation_data, part, scores
+            loaded_model, self.workload.dataset_test, validation_data, part, scores
         )
         if metrics is not None:
             self.event_counts["test-completed"] += 1
         return answer
-
-    @contextmanager
-    def _loaded_for_test(self, update: Any) -> Iterator[None]:
-        """Give the model the algorithm's personal weights, or else those in `update`, within a block."""
-        personal = self.memory().algorithm.personal
-        if personal is None and update is None:
-            yield
-            return
-        model = self.workload.model()
-        with restoring_model(model):
-            if personal is None:
-                self._load_params(model, update)
-            else:
-                model.load_state_dict(personal)
-            yield
-
-    def _load_params(self, model: Any, params: Any) -> frozenset[Any]:
-        """Load parameters that a server has sent, and return the names of those that were replaced."""
-        if not isinstance(params, Mapping):
-            model.set_params(params)
-            return frozenset()
-        if self._param_names is None:
-            self._param_names = names_of(model)
-        load_params(model, params, self._param_names)
-        return self._param_names.intersection(params)
 
     def _hold_terms(self, caller: RoleInstanceID, terms: Mapping[str, Any], **options: Any) -> Any:
         """Keep values for a secure sum, and return the receipt."""
@@ -188,7 +158,7 @@ class ClientTraining(LocalTrainer):
         if params is None:
             self.replaced_params = frozenset()
         else:
-            self.replaced_params = self._load_params(model, params)
+            self.replaced_params = self._param_loader.load(model, params)
 
     def run(self, model: Any, data: Any, request: Request, prefix: str) -> dict[str, Any]:
         workload = self.workload  # like the role, ask the elements again: they may act at every call
