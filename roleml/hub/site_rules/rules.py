@@ -53,9 +53,9 @@ class Columns:
 class RequiredSum:
     """The options of a required `secure-sum`."""
 
-    sites: Annotated[int, Field(Integer(2), "the least number of sites with which a sum begins")] = 2
+    sites: Annotated[int, Field(Integer(2), "the fewest sites that must be asked for a secure sum")] = 2
     threshold: Annotated[
-        int | None, Field(Integer(2), "the least number of sites with which a sum ends; by default 'sites'")
+        int | None, Field(Integer(2), "the fewest sites whose values must be in a sum; by default 'sites'")
     ] = None
 
 
