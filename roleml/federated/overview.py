@@ -29,7 +29,7 @@ from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.cost_lines import cost_lines
 from roleml.federated.loading import description_in
-from roleml.library.architectures import Async, Gossip, make_architecture
+from roleml.library.architectures import Async, Gossip, Server, make_architecture
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import rare_classes
 from roleml.library.data.data import Data, not_warning
@@ -199,7 +199,7 @@ class Overview:
             yield _display_name(options.model), ", ".join(self._model_facts())
             yield from self._inferred_argument_notes()
             yield from self._model_output_notes()
-        line = self.experiment.description.architecture
+        line = self._describe_architecture()
         if line:
             yield _display_name(options.architecture), line
         yield "rounds", self._describe_rounds()
@@ -220,13 +220,20 @@ class Overview:
                     "the noise hides a whole client; with fewer than 100 of them, models learn little",
                 )
 
+    def _describe_architecture(self) -> str:
+        """Return what the architecture says about itself. A plain server needs no line, so it gets ""."""
+        line = self.experiment.description.architecture
+        if line or isinstance(make_architecture(self.plan.options.architecture), Server):
+            return line
+        return "an architecture of your own"
+
     def _describe_rounds(self) -> str:
         """Return a text such as "10 of fedavg, each with all clients for 1 epoch"."""
         options = self.plan.options
         text = str(self._method.rounds)
         if options.patience or options.max_seconds:
             text = f"up to {text}"
-        if "algorithm" in self.plan.given or not self.experiment.description.architecture:
+        if "algorithm" in self.plan.given or not self._describe_architecture():
             text += f" of {_display_name(options.algorithm)}"
         per_round = self._method.clients
         kind = make_architecture(options.architecture)

@@ -17,6 +17,7 @@ from roleml.federated.loading import description_in
 from roleml.federated.overview import as_table, rounds_of
 from roleml.federated.training import experiment_of
 from roleml.federated.trees_and_statistics import overview_of
+from roleml.library.architectures import Architecture, Server
 from roleml.runs.folder import PREDICTOR
 from roleml.shared.usage import CommandError
 
@@ -99,6 +100,20 @@ FEW = "the noise hides a whole client; with fewer than 100 of them, models learn
 )
 def test_the_lines_before_a_run_say_what_it_will_do(options: Any, label: str, texts: list[str]) -> None:
     assert lines(overview(**options).understood, label) == texts
+
+
+class Undescribed(Architecture):
+    supports = Server.supports
+
+    def build(self, setup):
+        return Server().build(setup)
+
+
+def test_an_own_architecture_is_named_and_not_called_fedavg() -> None:
+    text = overview(architecture=Undescribed, validation=0).understood
+    (line,) = [each for each in text.splitlines() if "Undescribed" in each]
+    assert line.endswith("an architecture of your own")
+    assert lines(text, "rounds") == ["10, each with all clients for 1 epoch"]
 
 
 def test_trees_show_their_depth_their_rate_and_unusual_options() -> None:
