@@ -196,29 +196,18 @@ def test_clients_without_a_model_of_their_own_outlast_their_worker(
 
 
 @pytest.mark.slow
-def test_trainers_of_ones_own_outlast_lost_workers_in_a_run_without_checkpoints(
-    start: Start, double_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: Any
-) -> None:
-    start(DIES_AT="5")
-    start(DIES_AT="11")
-    temporary = tmp_path / "temporary"
-    temporary.mkdir()
-    monkeypatch.setattr("tempfile.tempdir", str(temporary))
-    five = {"rounds": 5}
-    remote = run(load(tmp_path, OWN_LEARNERS).changed(settings=five, remote_workers=2), broker=double_url)
-    assert caplog.text.count("the others take over its clients") == 2
-    assert not list(temporary.iterdir())
-    assert remote.result == run(load(tmp_path, LEARNERS).changed(settings=five)).result
-
-
-@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("config", "cause"),
+    [(LEARNERS, "has a model of its own"), (OWN_LEARNERS, "is a separate actor")],
+    ids=["group", "actors"],
+)
 def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
-    start: Start, double_url: str, tmp_path: Path
+    config: str, cause: str, start: Start, double_url: str, tmp_path: Path
 ) -> None:
     start(DIES_AT="7")
-    reason = r"has left the broker; .* client\d has a model of its own, and the run has no checkpoints"
+    reason = rf"has left the broker; .* client\d {cause}, and the run has no checkpoints"
     with pytest.raises(WorkerEndedError, match=reason):
-        run(load(tmp_path, LEARNERS).changed(remote_workers=1), broker=double_url)
+        run(load(tmp_path, config).changed(remote_workers=1), broker=double_url)
 
 
 def test_a_line_keeps_the_order_and_ends_with_the_other_station() -> None:

@@ -141,7 +141,6 @@ class Hosts:
         for text in self.here.warnings():  # those about the configuration
             self._record.tracker.warn(text)
         try:
-            self._stack.enter_context(self._rescue)
             if self._local_shares:
                 self._stack.enter_context(_shared_data())
                 self._add_local_workers()
@@ -319,8 +318,6 @@ class Hosts:
         queues = [({"name": name, "roles": [ROLE]}, self._broker) for name in groups]
         self._stack.enter_context(RunTasks(queues, logger.debug))
         for (title, line), names in zip(joined, self._remote_shares, strict=True):
-            for name in names:
-                self._configs[name] = {**self._configs[name], **self._rescue.actor_keys}
             setup = self._setup_for(names)
             on_lost = partial(self._rescue.handle_loss, names[0])
             worker = RemoteWorker(

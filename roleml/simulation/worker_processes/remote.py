@@ -251,11 +251,10 @@ class _RemoteHost(Host):
         """Create the actors, and make them send the states of clients with or before their answers."""
         super().build()
         folder = self._folder if self._experiment.actor.get("checkpoint") else None
-        for config in self._configs:
-            process = self.processes[config["name"]]
+        for process in self.processes.values():
             if process.group is not None:
                 process.group.states = StateExporter(folder)
-            elif config.get("checkpoint"):
+            elif folder is not None:
                 process.before_answer = self._send_checkpoint
 
     def _send_checkpoint(self, actor: Actor) -> None:

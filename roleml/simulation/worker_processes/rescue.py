@@ -4,17 +4,14 @@ Each reply of a remote group has the states of its clients, which are stored her
 A client that moves continues from that state, and gets the tasks again whose answers are missing.
 
 Clients that are separate actors send their checkpoints before they answer. Another worker restarts them from
-these, and the broker delivers their unanswered tasks again. If the run keeps no checkpoints, theirs are in a
-temporary folder. In this module, the separate actors of one process also count as a group, which has the name
-of the first one.
+these, and the broker delivers their unanswered tasks again. In this module, the separate actors of one
+process also count as a group, which has the name of the first one.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
-import shutil
-import tempfile
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -81,23 +78,12 @@ class Rescue:
         #: by client: its last state if there are no checkpoints, and why it cannot move
         self._states: dict[str, bytes] = {}
         self._objections: dict[str, str] = {}
-        #: further keys for the configuration of each actor on a remote worker, and of each that moves
-        self.actor_keys: dict[str, str] = {}
+        if self._folder is None:
+            objection = "is a separate actor, and the run has no checkpoints"
+            self._objections = dict.fromkeys(grouping.movable_actors, objection)
         self._moving = threading.Lock()
         #: Clients move only in this time. Before it, the loss of a worker ends the run.
         self.is_running = False
-
-    def __enter__(self) -> Rescue:
-        """Give separate actors a temporary folder for their checkpoints, if the run has none."""
-        if self._moves_actors and self._folder is None:
-            self._folder = Path(tempfile.mkdtemp(prefix="roleml-"))
-            self.actor_keys = {"checkpoint": str(self._folder)}
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """Delete the temporary checkpoints."""
-        if self.actor_keys:
-            shutil.rmtree(self.actor_keys["checkpoint"], ignore_errors=True)
 
     def add(self, group: str, worker: BaseWorker) -> None:
         """Record the worker of a group, before it is built. A remote one gets its clients' checkpoints."""
@@ -189,7 +175,7 @@ class Rescue:
         shares = divide(names, len(self._hosts), self._experiment.description.samples)
         resume = {"resume": True} if self._folder else {}
         for (group, host), share in zip(self._hosts.items(), shares, strict=True):
-            configs = {name: {**self._configs[name], **self.actor_keys, **resume} for name in share}
+            configs = {name: {**self._configs[name], **resume} for name in share}
             states = {name: self._states[name] for name in share if name in self._states}
             if isinstance(host, Host):
                 with rng_state.preserved():  # a checkpoint has the generators of its process
