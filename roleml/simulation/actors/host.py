@@ -328,7 +328,7 @@ class Host:
     def accounts(self, known: Mapping[str, Mapping[str, int]]) -> list[dict[str, Any]]:
         """Export each actor's log of calls and bytes, without the entries that the record has already.
 
-        `known` has the numbers of those entries: see `AccountFiles`.
+        `known` says how many entries the record has, by actor and then by process.
         """
         exports = (
             each

@@ -41,7 +41,7 @@ SMALL_BYTES = 4096
 #: The maximum number of models to free after a handler. Others follow after the next handlers.
 AT_ONCE = 8
 #: The part of the limit that is for models whose parameters the next task replaces.
-REPLACED = 1 / 16
+DROPPABLE_SHARE = 1 / 16
 #: The number of freed bytes after which the C library returns unused memory to the system.
 TRIM_BYTES = 32e6
 
@@ -96,9 +96,9 @@ class IdleModels:
         self._lock = threading.Lock()
         #: the number of running handlers of each role
         self._running: Counter[object] = Counter()
-        self._kept = _ModelsInMemory(limit_mb * 1e6)
-        self._replaced = _ModelsInMemory(limit_mb * 1e6 * REPLACED)
-        self._freed = 0
+        self._models_to_save = _ModelsInMemory(limit_mb * 1e6)
+        self._models_to_drop = _ModelsInMemory(limit_mb * 1e6 * DROPPABLE_SHARE)
+        self._bytes_freed_since_trim = 0
         self._can_free_class: dict[type, bool] = {}
         self._sizes: WeakKeyDictionary[ElementInstance[Any], int] = WeakKeyDictionary()
 
@@ -171,18 +171,21 @@ class IdleModels:
     def _mark_idle(self, element: ElementInstance[Any], idle: _IdleModel) -> None:
         """Put an element at the end of the queue of models that may be freed."""
         with self._lock:
-            for recent in (self._kept, self._replaced):
+            for recent in (self._models_to_save, self._models_to_drop):
                 recent.remove(element)
             if idle.replaced:
-                self._replaced.add(element, idle)
+                self._models_to_drop.add(element, idle)
             else:
-                self._kept.add(element, idle)
+                self._models_to_save.add(element, idle)
 
     def _free_oldest(self) -> None:
         """Free the models that have been idle for longest, until the others fit into the limits."""
         for _ in range(AT_ONCE):
             with self._lock:
-                found = self._replaced.pop_oldest_over_limit() or self._kept.pop_oldest_over_limit()
+                found = (
+                    self._models_to_drop.pop_oldest_over_limit()
+                    or self._models_to_save.pop_oldest_over_limit()
+                )
                 if found is None:
                     return
                 element, idle = found
@@ -220,10 +223,10 @@ class IdleModels:
         It would not do so by itself, because small objects split the gaps that large arrays leave.
         """
         with self._lock:
-            self._freed += nbytes
-            if self._freed < TRIM_BYTES:
+            self._bytes_freed_since_trim += nbytes
+            if self._bytes_freed_since_trim < TRIM_BYTES:
                 return
-            self._freed = 0
+            self._bytes_freed_since_trim = 0
         return_freed_memory()
 
 

@@ -42,7 +42,7 @@ class StackMember:
         self._planner = training.workload.planner()
         self._plan = plan_of(self._planner, request.num_epochs, copy.deepcopy(request.options))
         self._request = request
-        self._epoch_before = training.epoch
+        self._epoch_before_request = training.epoch
         #: the metrics and the seconds of each epoch that the stack has trained
         self._results: list[tuple[dict[str, float], float]] = []
         #: the options and the batches of an epoch that has begun, and that the stack has not trained
@@ -60,17 +60,19 @@ class StackMember:
     def begin_epoch(self, stack_size: int) -> Epoch | None:
         """Read the next epoch's batches, with the random numbers that they have without a stack.
 
-        Return None if there is no further epoch, or if the client has to train it by itself.
+        Return None if there is no further epoch, or if its batches are too large for a stack. Also return
+        None if the planner or the data raise an error, which the client's own task raises later.
         """
         from roleml.library.models.torch.stacking import NO_MODEL, Epoch  # needs torch
 
         workload = self._training.workload
-        step = self._epoch_before + len(self._results) + 1
+        step = self._epoch_before_request + len(self._results) + 1
         try:
             with workload.ctx.activate():
                 options = next(self._plan, None)
                 if options is None:
                     return None
+                # only the data draw numbers here, so a placeholder stands for the model
                 seeded = seeded_training(cast("Role", workload), step, NO_MODEL, self._data)
                 with seeded, self._training.passes.over(self._data) as batches:
                     prefetched = _PrefetchedBatches(self._data, batches, MOST_DATA_BYTES / stack_size)
@@ -112,7 +114,7 @@ class StackMember:
     @property
     def _is_outdated(self) -> bool:
         """True if the client has trained since it joined the stack, as for the task of another server."""
-        return self._training.epoch != self._epoch_before
+        return self._training.epoch != self._epoch_before_request
 
     def finished_params(self) -> dict[str, Any] | None:
         """Return the client's trained parameters, if they can be sent without loading them into a model.

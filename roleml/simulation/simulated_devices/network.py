@@ -296,7 +296,7 @@ class SimulatedTransport(Transport):
     def announce(self, state: Presence) -> None:
         """Tell the other actors this one's presence. A current outage overrides it."""
         self._transport.announce(state)
-        self._outages.repeat_announcement()
+        self._outages.announce_outage_again()
 
     def is_dormant(self, address: Address) -> bool:
         return self._transport.is_dormant(address)
@@ -319,8 +319,8 @@ class _DelayedReceiver:
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
         """Queue an incoming message for its download. If the device is offline, answer as a broker would."""
-        measures = envelope.note is not None and envelope.note.purpose == MEASUREMENT
-        if measures and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
+        is_measurement = envelope.note is not None and envelope.note.purpose == MEASUREMENT
+        if is_measurement and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
             self._answer_for_actor(envelope, Kind.RESULT, Answer.OFFLINE)
             return
         if envelope.kind is Kind.CANCEL:
@@ -330,7 +330,7 @@ class _DelayedReceiver:
                 envelope, Kind.ACCEPTED, Answer.STORED
             )  # as RabbitMQ would, so `call_task` returns
         elif envelope.kind in (Kind.SERVICE, Kind.CONTROL):
-            self._outages.repeat_announcement()
+            self._outages.announce_outage_again()  # so that the caller does not wait for an offline device
         self._down.push_message(
             [envelope], body.nbytes, lambda arrived: self._deliver_unless_cancelled(arrived[0], body)
         )

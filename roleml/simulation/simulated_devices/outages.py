@@ -35,7 +35,7 @@ class VisibleOutages:
         """Announce nothing further, since the actor has stopped or crashed."""
         self._is_stopped = True
 
-    def repeat_announcement(self) -> None:
+    def announce_outage_again(self) -> None:
         """Announce a current outage again, so that a new call of a service fails as with a real broker."""
         if self._is_down:
             self._timeline.at(0.0, self._announce_outage)

@@ -39,7 +39,7 @@ FREE_TURNS_EACH = 200
 STUCK_TURNS = 200_000
 STUCK_TURNS_EACH = 2000
 #: The largest share of the real time that a repeated job may take.
-JOB_SHARE = 0.02
+MOST_TIME_SHARE_OF_JOB = 0.02
 
 
 class Halt(KeyboardInterrupt):
@@ -76,7 +76,7 @@ class Supervisor:
         self._is_halt_pending = False
         self._has_noted = False
         #: the turn at which the work is counted next, and the count and the time from before
-        self._count_at = STUCK_TURNS
+        self._turn_of_next_check = STUCK_TURNS
         self._counted = (0, 0.0)
         world.loop.supervisor = self
         world.when_spinning = self._on_spinning
@@ -107,8 +107,8 @@ class Supervisor:
 
     def between_turns(self) -> None:
         """Check the progress, raise a requested `Halt`, and run due jobs. The loop calls this."""
-        if self._loop.turns >= self._count_at:
-            self._halt_without_progress()
+        if self._loop.turns >= self._turn_of_next_check:
+            self._halt_if_stalled()
         if self._is_halt_pending and self._error is not None:
             self._is_halt_pending = False
             if isinstance(self._error, Exception):
@@ -119,7 +119,7 @@ class Supervisor:
             if now_s >= job.due_s:
                 with suppress(BlockingSwitchOutError):  # a waiting thread holds a lock; try again later
                     job.run()
-                job.due_s = now_s + max(job.every_s, (self.world.real_s() - now_s) / JOB_SHARE)
+                job.due_s = now_s + max(job.every_s, (self.world.real_s() - now_s) / MOST_TIME_SHARE_OF_JOB)
 
     def all_wait(self) -> None:
         """End the run with a DeadlockError. The loop calls this when no thread can ever run again."""
@@ -136,7 +136,7 @@ class Supervisor:
         )
         gevent.spawn_raw(warn_once, logger, text)  # the log may have to wait
 
-    def _halt_without_progress(self) -> None:
+    def _halt_if_stalled(self) -> None:
         """End the run if simulated time has passed since the last check, but no work was finished."""
         work, since_s = self._counted
         now_s = self._loop.now()
@@ -145,7 +145,7 @@ class Supervisor:
         if self._hosts is not None:
             done = self._hosts.here.work_done
             actors = len(self._hosts.names)
-        self._count_at = self._loop.turns + STUCK_TURNS + STUCK_TURNS_EACH * actors
+        self._turn_of_next_check = self._loop.turns + STUCK_TURNS + STUCK_TURNS_EACH * actors
         self._counted = done, now_s
         awaits_more = self._loop.longest_timer_s() > (now_s - since_s) / 10
         if done == work and now_s > since_s and not awaits_more:
