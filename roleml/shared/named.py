@@ -51,7 +51,13 @@ class Named(str):
                 ) from None
             pickler = pickle.Pickler
         if "pickled" not in vars(self):  # a simulation tries this for each client
-            vars(self)["pickled"] = _pickled(for_pickling(self.value), pickler)
+            try:
+                vars(self)["pickled"] = _pickled(for_pickling(self.value), pickler)
+            except TypeError as error:
+                raise pickle.PicklingError(
+                    f"{self.removeprefix(UNSAVED)} cannot be sent to another process: {error}. If it is "
+                    "defined in a script or notebook, move it into a module, and import it from there"
+                ) from error
         return _unpickled, (str(self), vars(self)["pickled"], getattr(self.value, "__qualname__", ""))
 
 

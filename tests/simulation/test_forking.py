@@ -153,6 +153,52 @@ def test_forks_after_earlier_runs_and_new_interpreters_give_the_same_weights(tmp
     assert others == [f"fork fork {digest}", f"fork fork fork {digest}", f"spawn spawn {digest}"]
 
 
+TORCH_SETTINGS = """
+import os, pickle, torch
+from roleml import federated
+
+os.environ["ROLEML_FORK"] = "0"
+torch.backends.mkldnn.enabled = False
+torch.backends.cudnn.deterministic = True
+torch.use_deterministic_algorithms(True, warn_only=True)
+torch.set_float32_matmul_precision("high")
+LOG = os.path.abspath("settings.txt")
+SETTINGS = (
+    "torch.backends.mkldnn.enabled, torch.backends.cudnn.deterministic, "
+    "torch.is_deterministic_algorithms_warn_only_enabled(), torch.get_float32_matmul_precision()"
+)
+
+class Checking(torch.nn.Linear):
+    def forward(self, x):
+        with open(LOG, "a") as file:
+            print(os.getpid(), *eval(SETTINGS, {"torch": torch}), file=file)
+        return super().forward(x)
+
+class Unsendable(torch.nn.Linear):
+    def forward(self, x):
+        return super().forward(x) * torch.backends.cudnn.enabled
+
+data = [(torch.rand(12, 4), torch.arange(12) % 3) for _ in range(2)]
+options = {"rounds": 1, "test": 0, "validation": 0, "quiet": True}
+for hosting in ({"workers": 2}, {"clock": "virtual"}):
+    federated.train(Checking(4, 3), data, **options, **hosting)
+try:
+    federated.train(Unsendable(4, 3), data, workers=2, **options)
+except pickle.PicklingError as error:
+    print(error)
+"""
+
+
+@pytest.mark.extra
+def test_new_interpreters_get_the_settings_of_torch_or_name_what_they_cannot_get(tmp_path: Path) -> None:
+    (error,) = output_of(TORCH_SETTINGS, tmp_path)
+    seen = [line.split(maxsplit=1) for line in (tmp_path / "settings.txt").read_text().splitlines()]
+    assert len({process for process, _ in seen}) == 4  # the script, two workers, and the virtual clock
+    assert {settings for _, settings in seen} == {"False True True high"}
+    assert error.startswith("Unsendable#")
+    assert "move it into a module" in error
+
+
 MODULE_GENERATORS = """
 import random, sys, types
 import numpy as np

@@ -35,6 +35,7 @@ from roleml.shared.named import Named
 from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
+from roleml.simulation.torch_settings import changed_torch_settings
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.worker_processes.handles import WorkerEndedError
 
@@ -103,6 +104,7 @@ def run_virtually(
             keep_metrics,
             resumes,
             told_warnings(),
+            changed_torch_settings(),
         )
         pickled = _pickle_setup(setup, copies)
         process = PythonChild("the run")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from roleml.experiments.experiment import Experiment
 
@@ -20,6 +20,8 @@ class Setup(NamedTuple):
     resumes: bool
     #: the warnings that the caller has shown already
     told: list[str]
+    #: see `changed_torch_settings`
+    torch_settings: dict[str, Any]
 
 
 class News(Enum):

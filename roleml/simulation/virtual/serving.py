@@ -24,6 +24,7 @@ from roleml.shared.importing import importing_from
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.main_process.execution import execute
 from roleml.simulation.python_child import exit_at_once, picklable_error
+from roleml.simulation.torch_settings import apply_torch_settings
 from roleml.simulation.virtual.copies import Copies
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.virtual.supervisor import Halt, Supervisor
@@ -57,6 +58,7 @@ def serve(world: World, descriptor: str) -> None:
 
 def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control: ObjectSocket) -> Outcome:
     """Start the virtual clock, run all actors, and return the outcome. The progress is sent on `control`."""
+    apply_torch_settings(setup.torch_settings)
     experiment = setup.experiment
     seed = str(setup.experiment.seed)
     names = seed

@@ -31,6 +31,7 @@ from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Returned, Stopped
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
+from roleml.simulation.torch_settings import changed_torch_settings
 from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup, hosted_names
 from roleml.simulation.worker_processes.starting import spawn_worker
 
@@ -174,7 +175,8 @@ class Worker(BaseWorker):
             if self._process.is_forked:
                 self._connect(ObjectSocket(control))
             else:
-                self._connect(ObjectSocket(control), (sources, dict(os.environ)), setup)
+                surroundings = (sources, dict(os.environ), changed_torch_settings())
+                self._connect(ObjectSocket(control), surroundings, setup)
             on_error.pop_all()
 
     def stop(self, stopped: Answer, *, failed: bool) -> Stopped | None:

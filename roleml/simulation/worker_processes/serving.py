@@ -20,6 +20,7 @@ from roleml.shared.importing import importing_from
 from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.python_child import exit_at_once, picklable_error
+from roleml.simulation.torch_settings import apply_torch_settings
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED = 0
@@ -50,9 +51,10 @@ def serve(control_fd: int, link_fd: int) -> None:
         link_fd: the socket that connects the actors to the embedded broker.
     """
     control = _connect_to_main_process(control_fd, link_fd)
-    sources, environment = control.receive()
+    sources, environment, torch_settings = control.receive()
     environment.pop(WORKER_VARIABLE, None)
     os.environ.update(environment)  # it may have changed since an early start
+    apply_torch_settings(torch_settings)
     with importing_from(sources):
         carry_out_calls(_WorkerHost(*control.receive()), control)
     exit_at_once()
