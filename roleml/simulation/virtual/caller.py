@@ -24,6 +24,7 @@ from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.library.data.shown_warnings import told_warnings
+from roleml.library.models.torch.settings import changed_torch_settings
 from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
@@ -35,7 +36,6 @@ from roleml.shared.named import Named
 from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
-from roleml.simulation.torch_settings import changed_torch_settings
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.worker_processes.handles import WorkerEndedError
 

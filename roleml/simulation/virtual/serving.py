@@ -16,6 +16,7 @@ from typing import Any
 
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.shown_warnings import not_warning
+from roleml.library.models.torch.settings import apply_torch_settings
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.progress import Progress
 from roleml.library.recorder.record import SHOW_S, SURVEY_EACH_S, SURVEY_S, Record
@@ -24,7 +25,6 @@ from roleml.shared.importing import importing_from
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation.main_process.execution import execute
 from roleml.simulation.python_child import exit_at_once, picklable_error
-from roleml.simulation.torch_settings import apply_torch_settings
 from roleml.simulation.virtual.copies import Copies
 from roleml.simulation.virtual.messages import News, Setup
 from roleml.simulation.virtual.supervisor import Halt, Supervisor

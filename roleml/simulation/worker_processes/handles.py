@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from roleml.core.role.exceptions import RemoteTraceback
+from roleml.library.models.torch.settings import changed_torch_settings
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Gateway, ObjectSocket
 from roleml.shared.errors import RoleMLError
@@ -31,7 +32,6 @@ from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Returned, Stopped
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S, PythonChild, describe_exit
-from roleml.simulation.torch_settings import changed_torch_settings
 from roleml.simulation.worker_processes.serving import LOGGED, RETURNED, Setup, hosted_names
 from roleml.simulation.worker_processes.starting import spawn_worker
 

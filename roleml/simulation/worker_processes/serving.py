@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from roleml.experiments.experiment import Experiment
 from roleml.library.data.reading import SHARED_DATA
+from roleml.library.models.torch.settings import apply_torch_settings
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
@@ -20,7 +21,6 @@ from roleml.shared.importing import importing_from
 from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.python_child import exit_at_once, picklable_error
-from roleml.simulation.torch_settings import apply_torch_settings
 
 #: The numbers of a worker's messages that do not answer a call.
 RETURNED = 0

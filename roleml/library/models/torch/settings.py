@@ -1,6 +1,7 @@
 """The global settings of torch that change results, on their way to a new interpreter of a simulation.
 
-That interpreter does not run the user's script, which may have changed them.
+That interpreter does not run the user's script, which may have changed them. Importing this module does not
+import torch.
 """
 
 from __future__ import annotations
