@@ -21,7 +21,7 @@ from roleml.messaging.rabbitmq.private.node import HERE, NodeFiles, Ports, speak
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.broker.administration import Administration
 from tests.broker.console import SOURCE, Console
-from tests.broker.ports import free_ports
+from tests.broker.ports import ports_of_this_process
 
 START_DEADLINE_S = 90.0
 STOP_DEADLINE_S = 20.0
@@ -76,7 +76,7 @@ class Node(Administration):
         self.extra_settings = dict(settings or {})
         self.more_lines = more_lines
         self.data_bytes = data_bytes
-        self.port, self.distribution_port, self.management_port, own_epmd_port = free_ports(4)
+        self.port, self.distribution_port, self.management_port, own_epmd_port = ports_of_this_process(4)
         self.epmd_port = epmd_port or own_epmd_port
         self.name = f"roleml-{os.getpid()}-{next(_numbers)}@localhost"
         self.folder: Path | None = None

@@ -1,4 +1,8 @@
-"""Ports for the servers of tests, which no other test takes while a server starts or is down."""
+"""Ports for the nodes of tests, from a separate range for each test process.
+
+So no `Node` takes the port of another that is starting or down. `roleml broker up` and its tests do not use
+these ranges: they draw from all ports, with the package's `free_ports`.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +31,6 @@ def _ports_in_turn() -> Iterator[int]:
 _candidates = _ports_in_turn()
 
 
-def free_ports(count: int) -> list[int]:
-    """Return unused ports that this process has not returned before, and that other workers do not take."""
+def ports_of_this_process(count: int) -> list[int]:
+    """Return the next unused ports of this process's range."""
     return list(itertools.islice(filter(is_free, _candidates), count))

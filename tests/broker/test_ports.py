@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from tests.broker.ports import free_ports, ports_of_worker
+from tests.broker.ports import ports_of_this_process, ports_of_worker
 
 
 def test_workers_share_no_port():
@@ -13,5 +13,5 @@ def test_workers_share_no_port():
 
 
 def test_a_port_that_is_not_yet_in_use_is_not_returned_again():
-    ports = [port for _ in range(100) for port in free_ports(4)]
+    ports = [port for _ in range(100) for port in ports_of_this_process(4)]
     assert len(set(ports)) == 400

@@ -23,7 +23,7 @@ from roleml.messaging.rabbitmq.private.server import Server
 from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import Actors, wait_until
 from tests.broker.node import Node
-from tests.broker.ports import free_ports
+from tests.broker.ports import ports_of_this_process
 from tests.proxy import TunnelProxy, serving
 
 ROOT = Path(__file__).parents[2]
@@ -82,7 +82,7 @@ def certificates(broker_server: Server) -> Iterator[Path]:
 
 
 def start(server: Server, certificates: Path, *, demanded: bool) -> Iterator[Secured]:
-    (port,) = free_ports(1)
+    (port,) = ports_of_this_process(1)
     seen = server.inside(certificates)
     _, *blocks = (ROOT / "docs/deploy/security.md").read_text(encoding="utf-8").split("```ini\n")
     tls, _, logins = (block.partition("```")[0] for block in blocks)

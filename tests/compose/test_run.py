@@ -16,7 +16,7 @@ from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import wait_until
 from tests.broker.client import channel_to
 from tests.broker.node import Node
-from tests.broker.ports import free_ports
+from tests.broker.ports import ports_of_this_process
 from tests.compose.stack import ROOT, filled, services
 from tests.programs import Program, run_program
 
@@ -31,7 +31,7 @@ def node(broker_server: Server) -> Iterator[Node]:
     environment = services()["broker"]["environment"]
     settings = {key.removeprefix("RABBITMQ_").lower(): filled(value, ENVIRONMENT)
                 for key, value in environment.items()}  # fmt: skip
-    settings["prometheus.tcp.port"] = str(free_ports(1)[0])
+    settings["prometheus.tcp.port"] = str(ports_of_this_process(1)[0])
     plugins = (ROOT / "brokers/enabled_plugins").read_text(encoding="utf-8").strip("[]. \n").split(",")
     configuration = (ROOT / "brokers/rabbitmq.conf").read_text(encoding="utf-8")
     with Node(broker_server, plugins=plugins, settings=settings, more_lines=configuration) as node:
