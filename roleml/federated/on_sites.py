@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -85,7 +85,7 @@ class HubCall:
                     "'roleml runs --broker' shows its number for federated.attach"
                 )
             notes.send_to_hub(client, number)
-            run = self._watch_and_fetch(client, number, draft.options, notes.lines)
+            run = self._watch_and_fetch(client, number, draft.options, notes)
         return self._result_of(run, draft.options)
 
     def attach(self, number: int, options: Mapping[str, Any]) -> Result:
@@ -93,11 +93,11 @@ class HubCall:
         with connect(self.hub) as client:
             with suppress(MsgConnectionError):  # `watch` waits for the hub
                 client.view(number)  # raises if there is no such run
-            run = self._watch_and_fetch(client, number, options)
+            run = self._watch_and_fetch(client, number, options, ShownNotes(self._say))
         return self._result_of(run, options)
 
     def _watch_and_fetch(
-        self, client: HubClient, number: int, options: Mapping[str, Any], notes: Sequence[Line] = ()
+        self, client: HubClient, number: int, options: Mapping[str, Any], notes: ShownNotes
     ) -> Run:
         """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
         try:
@@ -107,7 +107,9 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    run = Run.read(fetch(client, number, self.output, notes)[1].absolute())
+                    run = Run.read(
+                        fetch(client, number, self.output, notes.lines, notes.caveats)[1].absolute()
+                    )
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue

@@ -19,6 +19,7 @@ from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.report.data import Reader
 from roleml.runs.run import Run
 from roleml.runs.score_lines import (
     MEASURED_ON_SITES,
@@ -39,6 +40,7 @@ def summarise_site_run(run: Run, next_steps: Iterable[Line] = ()) -> str:
         lines = list(lines_of_test(result, shown_prefix="test_"))
     else:
         lines = list(_training_lines(run, result, worst_clients_of(outcome, RunNotes())))
+    lines[1:1] = [("caveat", str(caveat)) for caveat in Reader(run.folder).read().caveats]
     lines += data_set_lines(run)
     if outcome.seconds:
         lines += cost_lines(outcome)

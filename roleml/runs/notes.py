@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from roleml.library.caveats import CAVEATS, Caveat, caveat_values, merge_caveats, read_caveats
 from roleml.runs.folder import NOTES, PREDICTOR
 from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text
@@ -29,6 +30,8 @@ class RunNotes:
     classes: Sequence[str] = ()
     #: the names that the data give the simulated clients, by their actors
     clients: Mapping[str, str] = field(default_factory=dict)
+    #: the caveats that were known before the run; those of its roles are in its record
+    caveats: Sequence[Caveat] = ()
 
     @staticmethod
     def read(folder: Path) -> RunNotes:
@@ -45,14 +48,21 @@ class RunNotes:
             if stored["format"] <= FORMAT:
                 lines = [(str(label), str(text)) for label, text in stored["lines"]]
                 classes = list(stored["classes"]) or _classes_of_model(folder)
-                return RunNotes(lines, classes, dict(stored["clients"]))
+                return RunNotes(
+                    lines, classes, dict(stored["clients"]), tuple(read_caveats(stored.get(CAVEATS)))
+                )
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"{file} is damaged, or is not RoleML's; move it away ({error!r})") from error
         raise ValueError(f"{file} is from a later version of RoleML; upgrade this one")
 
     def write(self, folder: Path) -> None:
         """Replace the notes of the run in a folder."""
-        replace_text(folder / NOTES, json.dumps({"format": FORMAT, **vars(self)}, indent=2) + "\n")
+        stored = {"format": FORMAT, "lines": self.lines, "classes": self.classes, "clients": self.clients}
+        replace_text(folder / NOTES, json.dumps({**stored, **caveat_values(self.caveats)}, indent=2) + "\n")
+
+    def with_caveats(self, caveats: Iterable[Caveat]) -> RunNotes:
+        """Return a copy that also has these caveats."""
+        return replace(self, caveats=tuple(merge_caveats([*self.caveats, *caveats])))
 
     def with_lines(self, lines: Iterable[Line]) -> RunNotes:
         """Return a copy that also has those of a summary's lines that are new, and of `STORED_LABELS`."""
@@ -76,9 +86,9 @@ class RunNotes:
         return f"output {index}"  # a bare number could be the name of another class
 
 
-def add_notes(folder: Path, lines: Iterable[Line]) -> None:
-    """Add the notes and warnings among a summary's lines to those that are stored with a run."""
-    RunNotes.read(folder).with_lines(lines).write(folder)
+def add_notes(folder: Path, lines: Iterable[Line], caveats: Iterable[Caveat] = ()) -> None:
+    """Store the notes and warnings among a summary's lines, and these caveats, with a run."""
+    RunNotes.read(folder).with_lines(lines).with_caveats(caveats).write(folder)
 
 
 def _classes_of_model(folder: Path) -> list[str]:

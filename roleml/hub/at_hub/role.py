@@ -22,7 +22,17 @@ from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.schedule import Schedule, Ticket
 from roleml.hub.at_hub.store import State, Store
 from roleml.hub.at_hub.views import device_views, run_view
-from roleml.hub.common.messages import BUSY_S, CHUNK_BYTES, HUB, OPEN, CheckIn, Orders, Overview, from_mapping
+from roleml.hub.common.messages import (
+    BUSY_S,
+    CHUNK_BYTES,
+    HUB,
+    LONGEST_NOTE,
+    OPEN,
+    CheckIn,
+    Orders,
+    Overview,
+    from_mapping,
+)
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import RESERVED, Submission
 from roleml.hub.site_rules.settings import HubSettings
@@ -40,7 +50,6 @@ TICK_S = 0.5
 MOST_OPEN = 100
 #: The number of a submitter's notes that the queue keeps for a run, and the characters of each.
 MOST_NOTES = 20
-LONGEST_NOTE = 1000
 #: If no device checks in for longer than this, the cause may be the broker, or the hub's own network.
 QUIET_S = 2 * BUSY_S
 #: The record has one line for all files of a run that a user reads within this time.

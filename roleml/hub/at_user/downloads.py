@@ -10,9 +10,11 @@ from pathlib import Path
 
 from roleml.experiments.outcome import Outcome
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
+from roleml.library.caveats import Caveat
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.baselines import baselines_in
@@ -72,7 +74,7 @@ class RunCopy:
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
         if RUN in self._copied and (view.notes or view.warnings):
-            add_notes(self.folder, _notes_in(view))
+            add_notes(self.folder, _notes_in(view), caveats_in_notes(view.notes))
         return RUN in files
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
@@ -145,11 +147,15 @@ def _format_warning(line: LogLine) -> str:
 
 
 def fetch(
-    client: HubClient, number: int, folder: Path | None = None, notes: Iterable[Line] = ()
+    client: HubClient,
+    number: int,
+    folder: Path | None = None,
+    notes: Iterable[Line] = (),
+    caveats: Iterable[Caveat] = (),
 ) -> tuple[RunView, Path]:
     """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
 
-    `notes` are the submitter's, which a hub of an earlier release does not keep.
+    `notes` and `caveats` are the submitter's, which a hub of an earlier release does not keep.
 
     Raises:
         CommandError: the run has no files, or the folder has something else.
@@ -168,9 +174,10 @@ def fetch(
     is_same = (folder / RUN).exists() and Run.read(folder).id == run_id
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
-    earlier_notes = RunNotes.read(folder).lines
+    earlier = RunNotes.read(folder)
     RunCopy(client, number, folder).update(view)
-    add_notes(folder, [*earlier_notes, *notes])
+    unsent = () if view.notes else caveats
+    add_notes(folder, [*earlier.lines, *notes], [*earlier.caveats, *unsent])
     write(folder)
     return view, folder
 

@@ -24,6 +24,8 @@ BUSY_S = 1.0
 IDLE_S = 10.0
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
+#: the characters that the hub keeps of each note of a submitter
+LONGEST_NOTE = 1000
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.caveats import Caveat, merge_caveats
 from roleml.library.recorder.accounts import PERIODS, TOTALS
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
@@ -112,6 +113,11 @@ class Run:
     def digest(self) -> Digest:
         """The curves, timeline and participation counts that summarise the run's logged entries."""
         return self.digested or Digester().add(self.entries)
+
+    @property
+    def caveats(self) -> list[Caveat]:
+        """The caveats of the submitter and of the roles."""
+        return merge_caveats([*self.notes.caveats, *self.digest.caveats])
 
     def name_of_role(self, role: RoleInstanceID) -> str:
         """Label a role instance with the user's name for its client, as in "north/trainer"."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.caveats import CAVEATS, Caveat, merge_caveats, read_caveats
 from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, TOTAL_BYTES, Entry
 from roleml.library.recorder.progress import Progress, Tracker
 from roleml.runs.report.curves import Curve, Values, natural, with_bands
@@ -72,6 +73,7 @@ class Digest:
     #: the last logged value of this metric
     total_bytes: int | None = None
     worst_clients: WorstClients = field(default_factory=WorstClients, compare=False)
+    caveats: Sequence[Caveat] = ()
 
 
 @dataclass
@@ -126,6 +128,7 @@ class Digester:
         self._tested: Entry | None = None
         self._total_bytes: int | None = None
         self._worst_clients = WorstClients()
+        self._caveats: list[Caveat] = []
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -146,6 +149,8 @@ class Digester:
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
         self._worst_clients.add(entry.step, entry.values)
+        if CAVEATS in entry.values:
+            self._caveats = merge_caveats([*self._caveats, *read_caveats(entry.values[CAVEATS])])
         if CHOSEN_STEP in entry.values:
             self._tested = entry
             return
@@ -195,4 +200,5 @@ class Digester:
             (self._began, self._ended) if self._began <= self._ended else (),
             self._total_bytes,
             self._worst_clients,
+            self._caveats,
         )

@@ -74,6 +74,7 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         [
             *parts,
             _result_html(result, worst_clients),
+            *(f'<p class="bad">caveat: {text(str(caveat))}</p>' for caveat in run.caveats),
             _privacy_html(run),
             _notes_html(notes),
             _warnings_html(run, notes),

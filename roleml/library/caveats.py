@@ -1,0 +1,101 @@
+"""Caveats: the facts without which a run's scores would mislead.
+
+A caveat has one of a fixed list of kinds. It has no text or count from the data, only names that the
+submitter knows anyway. A role logs it with `caveat_values`, and the reader of the run finds it in the record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from enum import Enum
+
+from roleml.shared.units import some_of
+
+#: the key of the caveats in an entry of a record
+CAVEATS = "caveats"
+_MOST_NAMES = 10
+
+
+class CaveatKind(str, Enum):
+    """The kinds of caveats. Runs store these values, so none of them may change."""
+
+    RARE_ROWS_LEFT_OUT = "rare-rows-left-out"
+    RARE_ROWS_MAY_BE_MISSING = "rare-rows-may-be-missing"
+    CLASSES_NOT_TESTED = "classes-not-tested"
+    COLUMNS_LEFT_OUT = "columns-left-out"
+    MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
+    SITES_NOT_TESTED = "sites-not-tested"
+
+
+_TEXTS = {
+    CaveatKind.RARE_ROWS_LEFT_OUT: (
+        "the rule 'min_count' of {sites} has left out the rows of rare classes, so the scores lack these rows"
+    ),
+    CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
+        "the rule 'min_count' of {sites} leaves out the rows of rare classes, so the scores may lack rows"
+    ),
+    CaveatKind.CLASSES_NOT_TESTED: (
+        "the scores count no samples of {names}, so they do not tell whether the model recognises any"
+    ),
+    CaveatKind.COLUMNS_LEFT_OUT: "the model does not use the columns that are missing at {sites}: {names}",
+    CaveatKind.MAY_TEST_ON_TRAINED_ROWS: (
+        "these data or their parts differ from those of 'start_from', so its model may have been trained on "
+        "the test part; for an honest score, use a 'test' that no run has trained on"
+    ),
+    CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
+}
+
+
+@dataclass(frozen=True)
+class Caveat:
+    """A limit of a run's scores. `str` gives its sentence."""
+
+    kind: CaveatKind
+    names: tuple[str, ...] = ()
+    """The columns or classes that it concerns."""
+    sites: tuple[str, ...] = ()
+    """The sites or clients that it concerns. Empty if they are unknown, or must stay hidden."""
+
+    def __str__(self) -> str:
+        names = ", ".join(map(repr, self.names[:_MOST_NAMES]))
+        if len(self.names) > _MOST_NAMES:
+            names += f" and {len(self.names) - _MOST_NAMES} more"
+        return _TEXTS[self.kind].format(names=names, sites=some_of(self.sites) or "some sites")
+
+    def to_plain(self) -> dict[str, object]:
+        """Return the caveat with only the types of JSON. `read_caveats` reads a list of such values."""
+        return {"kind": self.kind.value, "names": list(self.names), "sites": list(self.sites)}
+
+
+def caveat_values(caveats: Iterable[Caveat]) -> dict[str, list[dict[str, object]]]:
+    """Return the arguments of `Metrics.log` that store caveats with a run, or `{}` if there are none."""
+    stored = [caveat.to_plain() for caveat in merge_caveats(caveats)]
+    return {CAVEATS: stored} if stored else {}
+
+
+def read_caveats(stored: object) -> list[Caveat]:
+    """Read a list of results of `Caveat.to_plain`.
+
+    Anything else is skipped: a later release may have more kinds, and a user's role may log any value.
+    """
+    if not isinstance(stored, list):
+        return []
+    return [
+        Caveat(CaveatKind(item["kind"]), _strings(item.get("names")), _strings(item.get("sites")))
+        for item in stored
+        if isinstance(item, Mapping) and item.get("kind") in list(CaveatKind)
+    ]
+
+
+def merge_caveats(caveats: Iterable[Caveat]) -> list[Caveat]:
+    """Join the caveats that differ only in their sites, and keep the order."""
+    sites: dict[tuple[CaveatKind, tuple[str, ...]], list[str]] = {}
+    for caveat in caveats:
+        sites.setdefault((caveat.kind, caveat.names), []).extend(caveat.sites)
+    return [Caveat(kind, names, tuple(dict.fromkeys(found))) for (kind, names), found in sites.items()]
+
+
+def _strings(stored: object) -> tuple[str, ...]:
+    """Return the items of a stored list as strings, or none for any other value."""
+    return tuple(map(str, stored)) if isinstance(stored, list) else ()
