@@ -10,7 +10,8 @@ import pytest
 
 from tests.programs import Program, run_program
 
-LAST = "a1609ed9"
+#: the releases whose servers and clients both work with current ones
+RECENT = ("8cd27e4", "a1609ed9", "5c1518a")
 MODULE = """
 import json, pathlib, sys
 import numpy as np
@@ -97,7 +98,7 @@ def run(tmp_path: Path, broker_url: str, package_of):
 
 @pytest.mark.parametrize(
     ("server", "client"),
-    [(None, LAST), (LAST, None), (None, "5c1518a"), ("5c1518a", None), (None, "f6580d3")],
+    [(None, client) for client in (*RECENT, "f6580d3")] + [(server, None) for server in RECENT],
 )
 def test_clients_of_two_versions_train_together(run, server, client):
     options = {"updates": ["delta", "half"], "deadline_s": 600, "evaluate_every": 1, "at_least": 1.0}

@@ -68,7 +68,7 @@ def actors() -> Iterator[Actors]:
     made.stop()
 
 
-@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a", "a1609ed9"])
+@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a", "a1609ed9", "8cd27e4"])
 def test_the_names_of_released_versions_exist(version: str) -> None:
     """The first two releases disagree about some positions, so only the later ones fix the order."""
     in_order = version not in ("33384f8", "f6580d3")

@@ -1,4 +1,4 @@
-"""Sites and hubs of a1609ed9 work with current ones, with approval, signing keys and a failing site."""
+"""Released sites and hubs work with current ones, with approval, signing keys and a failing site."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.usefixtures("war
 SITES = ["north", "south", "west"]
 
 
+@pytest.mark.parametrize("version", ["a1609ed9", "8cd27e4"])
 @pytest.mark.parametrize("released", ["hub", "south"])
 def test_a_released_hub_or_site_trains_with_current_ones(
-    broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, released: str
+    broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, released: str, version: str
 ) -> None:
     write_tables(tmp_path)
     (tmp_path / "west.csv").write_text((tmp_path / "north.csv").read_text().replace("age", "years"))
@@ -29,7 +30,7 @@ def test_a_released_hub_or_site_trains_with_current_ones(
         for name in SITES:
             world.configure(name, **SAFE_RULES, sites=SITES, data={"patients": f"{name}.csv"})
         for name in ("hub", *SITES):
-            world.start(name, PYTHONPATH=package_of("a1609ed9" if name == released else None))
+            world.start(name, PYTHONPATH=package_of(version if name == released else None))
         world.until(lambda: all("have the fingerprint" in world.log(name) for name in SITES))
         assert (
             main(["doctor", str(write(tmp_path / "north.invitation", {"broker": world.urls["north"]}))]) == 0
@@ -48,7 +49,10 @@ def test_a_released_hub_or_site_trains_with_current_ones(
     assert [record.find("1").state for record in records.values()] == ["ended", "ended", "failed"]
     assert "Traceback" in (tmp_path / "roleml-west/runs/1/errors.log").read_text()
     assert uses["north"].purpose == "sepsis"
-    if released == "hub":
+    if version == "8cd27e4":
+        assert (described, uses["north"].other_sites) == (SITES, ["south", "west"])
+        assert (view.present, list(view.failures)) == (2, ["west"])
+    elif released == "hub":
         assert (described, uses["north"].other_sites) == ([], None)
     else:
         assert (described, uses["north"].other_sites) == (["north", "west"], ["south", "west"])

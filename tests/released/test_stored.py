@@ -84,6 +84,10 @@ OPENED = [
     ("a1609ed", "async virtual"),
     ("a1609ed", "table peers private listing sweep records"),
     ("a1609ed", "hub"),
+    ("8cd27e4", "schedules cohorts quorum deadline own reader"),
+    ("8cd27e4", "decisions lightning keras predictors"),
+    ("8cd27e4", "account evaluation listing records"),
+    ("8cd27e4", "hub"),
 ]
 
 
