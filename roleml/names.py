@@ -25,8 +25,8 @@ SHORT_NAMES: dict[str, str] = {
     "statistics-client": "roleml.library.statistics.roles.StatisticsClient",
     "tree-server": "roleml.library.trees.server.TreeServer",
     "tree-client": "roleml.library.trees.client.TreeClient",
-    "tester": "roleml.library.testing.roles.ModelTester",
-    "score-collector": "roleml.library.testing.roles.ScoreCollector",
+    "tester": "roleml.library.external_validation.roles.ModelTester",
+    "score-collector": "roleml.library.external_validation.roles.ScoreCollector",
     # mergers
     "average": "roleml.library.mergers.numpy.ArrayDictAverager",
     "weighted-average": "roleml.library.mergers.numpy.WeightedArrayDictAverager",
@@ -65,6 +65,7 @@ STORED_PATHS: dict[str, str] = {
     "roleml.library.algorithms.registry": "roleml.library.federated.algorithm",
     "roleml.library.algorithms.scaffold": "roleml.library.federated.algorithm",
     "roleml.library.analytics": "roleml.library.tables",
+    "roleml.library.external_validation": "roleml.library.testing",
     "roleml.library.peers.meeting.Arrival": "roleml.library.roles.peers.meeting.Arrival",
     "roleml.library.peers.meeting.Outcome": "roleml.library.roles.peers.meeting.Outcome",
     "roleml.library.rounds.current_client.Client": "roleml.library.scripts.loop.Client",

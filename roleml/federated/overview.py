@@ -40,7 +40,7 @@ from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
-from roleml.library.rounds.scores import Tally
+from roleml.library.scoring.tally import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.compare.differences import format_setting
 from roleml.runs.contributions import describe_imbalance

@@ -9,7 +9,7 @@ from typing import Any
 from roleml.library.data.baseline import baseline_of, rare_shares
 from roleml.library.data.data import Data
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN
-from roleml.library.testing.sums import one_against_rest
+from roleml.library.scoring.sums import one_against_rest
 from roleml.runs.baselines import baselines_in
 from roleml.runs.notes import Line
 from roleml.runs.privacy import MODEL_EPSILON

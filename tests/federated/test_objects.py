@@ -18,7 +18,7 @@ from torch.utils.data import DataLoader, SubsetRandomSampler, TensorDataset, Wei
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
 from roleml.library.data.data import read
-from roleml.library.rounds.scores import Tally
+from roleml.library.scoring.tally import Tally
 from tests.federated.tutorial_tasks import TASKS, Items, N, Tagger, mlp, pixel_net
 
 RANDOM = np.random.default_rng(0)

@@ -34,7 +34,7 @@ from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
 from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.schedules import Schedule
-from roleml.library.rounds.scores import SCORES
+from roleml.library.scoring.tally import SCORES
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Stage

@@ -19,7 +19,7 @@ from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.frameworks import KERAS, TORCH_WRAPPERS
 from roleml.library.rounds.metrics import plain_name
-from roleml.library.rounds.scores import SCORES
+from roleml.library.scoring.tally import SCORES
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean

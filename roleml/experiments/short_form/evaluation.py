@@ -14,7 +14,7 @@ from roleml.library.data.schema import Schema
 from roleml.library.data.strings import some
 from roleml.library.models.frameworks import KERAS, TORCH_WRAPPERS
 from roleml.library.rounds.metrics import CLIENTS, plain_name
-from roleml.library.rounds.scores import OF_NUMBERS, SCORES
+from roleml.library.scoring.tally import OF_NUMBERS, SCORES
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition

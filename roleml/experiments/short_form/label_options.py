@@ -11,7 +11,7 @@ from roleml.library.data.data import Data
 from roleml.library.data.options import listed
 from roleml.library.data.strings import name_of
 from roleml.library.models.fields import IGNORED
-from roleml.library.rounds.scores import OF_NUMBERS, SCORES
+from roleml.library.scoring.tally import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition
 
 _REGRESSION_LOSSES = ("mse", "mae", "huber", "mseloss", "l1loss", "huberloss", "smoothl1loss")

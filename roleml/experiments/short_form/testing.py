@@ -20,7 +20,7 @@ from roleml.library.data.schema import Schema
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.frameworks import KERAS, LIGHTNING, WRAPPERS
 from roleml.library.prediction.saved import MissingCodeError, model_element, predictor_of
-from roleml.library.rounds.scores import OF_NUMBERS, check_scores
+from roleml.library.scoring.tally import OF_NUMBERS, check_scores
 from roleml.library.updates.pipeline import read_steps
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
@@ -28,6 +28,7 @@ from roleml.shared.named import as_plain, with_objects
 
 Config = dict[str, Any]
 
+#: the path under which released sites know the class
 _SAVED_TREES = "roleml.library.testing.trees.SavedTrees"
 
 

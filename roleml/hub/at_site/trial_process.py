@@ -26,10 +26,10 @@ from roleml.hub.site_rules.policy import refusal_reason
 from roleml.library.analytics.labels import labels_in
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.loading import FirstBatch
+from roleml.library.external_validation.roles import ModelTester
 from roleml.library.floors import pay_with
 from roleml.library.script_clients.loop import ONE_BATCH
 from roleml.library.script_clients.roles import ScriptTrainer
-from roleml.library.testing.roles import ModelTester
 from roleml.shared.usage import CommandError
 
 

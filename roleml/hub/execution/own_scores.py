@@ -19,7 +19,9 @@ from roleml.shared.replacing import replace_text
 def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -> None:
     """Let a role that tests a model write its scores to `scores/run-NUMBER.json` in the site's folder."""
     for role in roles:
-        if is_instance_by_name(role, "roleml.library.testing.roles", "ModelTester"):  # which needs NumPy
+        if is_instance_by_name(
+            role, "roleml.library.external_validation.roles", "ModelTester"
+        ):  # which needs NumPy
             tester: Any = role
             tester.on_scores = partial(_write_scores, scores_file(site_folder, run.number))
 

@@ -25,10 +25,10 @@ from roleml.library.rounds.metrics import (
     worst_clients,
 )
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.scores import Tally, check_scores
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress, Tests
-from roleml.library.rounds.uncertainty import interval_of_accuracy, intervals_of
+from roleml.library.scoring.tally import Tally, check_scores
+from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.shared.accounting.scopes import measuring

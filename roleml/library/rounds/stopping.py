@@ -208,7 +208,7 @@ class Goal:
             if self.metric.startswith(CLIENTS) and not any(name.startswith(CLIENTS) for name in measured):
                 return  # the clients do not test in every round
             hint = did_you_mean(self.metric, measured)
-            from roleml.library.rounds.scores import SCORES  # needs NumPy, unlike `roleml runs`
+            from roleml.library.scoring.tally import SCORES  # needs NumPy, unlike `roleml runs`
 
             name = plain_name(self.metric)
             if name in SCORES:
@@ -295,7 +295,7 @@ class Goal:
 
     def _pooled_metric(self, tests: Collection[Any], key: str) -> float:
         """Return the metric `key` over some clients' tests together, or NaN if a secure sum hides them."""
-        from roleml.library.rounds.scores import Tally
+        from roleml.library.scoring.tally import Tally
 
         if None in tests:
             return math.nan
@@ -364,7 +364,7 @@ def _number_of_testers(measured: Mapping[str, Any], key: str) -> int:
 
 def _needs_tally(key: str) -> bool:
     """Return True if a metric, such as F1, follows from pooled counts and not from a mean."""
-    from roleml.library.rounds.scores import SCORES
+    from roleml.library.scoring.tally import SCORES
 
     return plain_name(key) in SCORES and not key.endswith(DETAILS)
 

@@ -14,8 +14,8 @@ from roleml.library.data.counting import Passes, count_samples
 from roleml.library.models.bases import Testable
 from roleml.library.rounds.current_client import as_client
 from roleml.library.rounds.local_training import ParamLoader
-from roleml.library.rounds.scores import Tally
-from roleml.library.rounds.uncertainty import has_groups
+from roleml.library.scoring.tally import Tally
+from roleml.library.scoring.uncertainty import has_groups
 
 
 class LocalTester:

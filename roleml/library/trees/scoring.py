@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.analytics.integers import MOMENTS, Array, Moments, joined, moments
-from roleml.library.rounds.scores import SCORES, Tally
+from roleml.library.scoring.tally import SCORES, Tally
 from roleml.library.trees.problem import Problem
 
 OF_NUMBERS = ("mae", "rmse", "r2")

@@ -10,7 +10,7 @@ from sklearn import metrics
 
 from roleml.library.data.data import read
 from roleml.library.models.sklearn import MLPClassifierModel
-from roleml.library.rounds.scores import Tally, check_scores
+from roleml.library.scoring.tally import Tally, check_scores
 from roleml.library.trainers.epoch import EpochTrainer
 
 from .test_rounds import Federation, Host, Vector

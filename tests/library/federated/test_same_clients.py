@@ -13,8 +13,8 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.evaluation import Measuring
-from roleml.library.rounds.scores import Tally
 from roleml.library.rounds.stopping import Goal, Progress, leave_best_so_far
+from roleml.library.scoring.tally import Tally
 
 ACCURACY = Goal("clients.accuracy")
 

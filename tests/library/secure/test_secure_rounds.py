@@ -20,7 +20,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCo
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.rounds.memory import Memory
-from roleml.library.rounds.scores import Tally
+from roleml.library.scoring.tally import Tally
 from roleml.library.script_clients.roles import ScriptCoordinator
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates import noise

@@ -17,8 +17,8 @@ from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches
 from roleml.library.data.sources import Array
 from roleml.library.models.bases import Testable
-from roleml.library.rounds.scores import check_scores
-from roleml.library.testing.sums import client_terms, scores_from_terms
+from roleml.library.scoring.sums import client_terms, scores_from_terms
+from roleml.library.scoring.tally import check_scores
 
 
 class ModelTester(TermClient):

@@ -14,11 +14,10 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.analytics.terms import Terms
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.sources import Array
 from roleml.library.models.arrays import as_array, is_numeric
-from roleml.library.rounds.scores import OF_NUMBERS, Tally
+from roleml.library.scoring.tally import OF_NUMBERS, Tally
 from roleml.library.secure.vector import LARGEST_FLOAT
 from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
 
@@ -36,7 +35,7 @@ _SQUARED_ERROR = "squared rmse"
 
 def client_terms(
     model: Any, batches_of: Callable[[Array], Any], groups: Array, scores: Collection[str]
-) -> Terms:
+) -> dict[str, Array]:
     """Test a model on one client's samples, and return the client's terms of the sum.
 
     Args:
@@ -47,7 +46,7 @@ def client_terms(
     count = len(groups)
     positions = np.arange(count)
     units = np.unique(np.where(groups == NO_GROUP, -1 - positions, groups), return_inverse=True)[1]
-    terms: Terms = {"samples": np.array([count, units.max() + 1], float)}
+    terms: dict[str, Array] = {"samples": np.array([count, units.max() + 1], float)}
     metrics = _single_numbers(model.test(batches_of(positions)))
     for name, value in metrics.items():
         if abs(count * value) < LARGEST_FLOAT:

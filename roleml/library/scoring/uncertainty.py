@@ -15,7 +15,7 @@ from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches, Share
 from roleml.library.models.arrays import are_distributions, as_array
 from roleml.library.models.bases import Scoring
-from roleml.library.rounds.scores import Array, Tally
+from roleml.library.scoring.tally import Array, Tally
 from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
 
 logger = logging.getLogger("roleml.rounds")

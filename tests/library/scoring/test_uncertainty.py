@@ -13,8 +13,8 @@ from scipy import stats
 from roleml import federated
 from roleml.library.data.data import read
 from roleml.library.rounds.evaluation import Measuring
-from roleml.library.rounds.scores import Tally
-from roleml.library.rounds.uncertainty import intervals_of
+from roleml.library.scoring.tally import Tally
+from roleml.library.scoring.uncertainty import intervals_of
 from roleml.shared.intervals import of_share, over_seeds, student
 
 pytestmark = pytest.mark.slow

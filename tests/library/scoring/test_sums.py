@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from roleml.library.analytics.terms import add_terms
-from roleml.library.testing.sums import client_terms, scores_from_terms
+from roleml.library.scoring.sums import client_terms, scores_from_terms
 
 REPEATS = 60
 
