@@ -16,6 +16,7 @@ from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.decisions import DECISIONS, Decisions
 from roleml.experiments.short_form.options import FEDERATED, form_of
+from roleml.experiments.short_form.recorded_options import are_same_options, short_options
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
@@ -103,13 +104,20 @@ class StartingPoint:
         if checksum is not None:
             complete[DATA_CHECKSUM] = checksum
         as_written = plain(_without_decisions(self.experiment.config))
-        current = Saved(as_written, plain(complete), self.experiment.seed, self._seeds_objects)
+        options = short_options(self.experiment.short)
+        current = Saved(
+            as_written, plain(complete), self.experiment.seed, self._seeds_objects, options=options
+        )
         if self.saved is not None and self.folder is not None:
             if self._decisions.has_first_guesses:
                 self.experiment_with_stored_split()  # refuses with a more exact reason than the settings can
             model = value_at(self.experiment.short, FEDERATED, "model")
-            saved = Saved(**with_current_name(asdict(self.saved), model))
-            saved.require_same(current, self.folder, derived=self._derived_settings())
+            saved = replace(self.saved, options=self.saved.find_options(self.folder))
+            saved = Saved(**with_current_name(asdict(saved), model))
+            is_same = are_same_options(saved.options, options)
+            saved.require_same(
+                current, self.folder, derived=self._derived_settings(), has_same_options=is_same
+            )
         return current
 
     def experiment_with_stored_split(self) -> Experiment:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from typing import Any
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
 from roleml.runs.finding import runs_in, shown_path
 from roleml.runs.input_files import with_moved_paths
+from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.replacing import replace_text
@@ -38,6 +39,8 @@ class Saved:
     parent: str = ""
     #: the commands of the earlier runs, if the run has begun with their saved state
     after: Sequence[str] = ()
+    #: the user's options, if the roles were generated from them: see `find_options`
+    options: Mapping[str, Any] | None = None
 
     @staticmethod
     def read(folder: Path) -> Saved | None:
@@ -68,13 +71,31 @@ class Saved:
                 return run
         return None
 
-    def require_same(self, now: Saved, folder: Path, *, derived: Collection[str] = ()) -> None:
+    def find_options(self, folder: Path) -> Mapping[str, Any] | None:
+        """Return the user's options for the checkpoints in `folder`, or None if they are unknown.
+
+        Earlier releases stored them only in the folder of the run.
+        """
+        if self.options is not None:
+            return self.options
+        run = self.find_run(folder)
+        return None if run is None else run.details.get(OPTIONS)
+
+    def require_same(
+        self, now: Saved, folder: Path, *, derived: Collection[str] = (), has_same_options: bool = False
+    ) -> None:
         """Raise CommandError if the settings `now` differ from those of the checkpoints in `folder`.
 
         `derived` has the names of the settings that RoleML has derived from the data and the model. If only
-        these differ, the user has nothing to restore.
+        these differ, the user has nothing to restore. With `has_same_options`, the roles of both runs were
+        generated from the same options, so the `keys_of_one_version` do not count.
         """
-        changes = {text: names for names, text in self._changed_settings(now, folder)}
+        ignored = keys_of_one_version(self.given, now.given) if has_same_options else []
+        changes = {
+            text: names
+            for names, text in self._changed_settings(now, folder)
+            if not _overlaps(names, ignored)
+        }
         if not changes:
             return
         listed = "; ".join(changes)
@@ -105,16 +126,27 @@ class Saved:
             is_rounds = names[-2:] in (("options", "rounds"), ("federated", "rounds"))
             if names == _COMMANDS or (is_rounds and (other_command or _has_increased(values))):
                 continue
-            if names[-1] in _SCHEDULED and _is_extended(values):
+            if is_longer_schedule(names[-1], *values):
                 continue
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
-            if MISSING in values and not any(
-                names[: len(each)] == each[: len(names)] for each in changed_by_user
-            ):
+            if MISSING in values and not _overlaps(names, changed_by_user):
                 continue  # a newer version of a class has another option, which nobody has set
             before, after = format_distinctly(values)
             yield names, f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
+
+
+def keys_of_one_version(before: Any, now: Any) -> list[tuple[str, ...]]:
+    """Return the paths of the keys that only one of two versions has generated from the same options.
+
+    Nobody has set such a key, so it does not make another run. The arguments of datasets are not among
+    them, since they are decisions about the samples. So is a value that both versions have generated.
+    """
+    return [
+        names
+        for names, values in differing_settings([before, now])
+        if names[0] == "roles" and MISSING in values and not any(name.startswith("dataset") for name in names)
+    ]
 
 
 def cannot_continue(folder: Path, reason: str) -> CommandError:
@@ -136,7 +168,11 @@ def _has_increased(old_and_new: Sequence[Any]) -> bool:
     return all(isinstance(value, int) for value in old_and_new) and old_and_new[0] < old_and_new[1]
 
 
-def _is_extended(old_and_new: Sequence[Any]) -> bool:
-    """Return True if both values are lists, and the second begins with the first."""
-    old, new = old_and_new
-    return isinstance(old, list) and isinstance(new, list) and new[: len(old)] == old
+def is_longer_schedule(name: str, old: Any, new: Any) -> bool:
+    """Return True if a setting has a value for each round, and its new list begins with the old one."""
+    return name in _SCHEDULED and isinstance(old, list) and isinstance(new, list) and new[: len(old)] == old
+
+
+def _overlaps(path: tuple[str, ...], others: Collection[tuple[str, ...]]) -> bool:
+    """Return True if a key path is one of the `others`, lies inside one, or contains one."""
+    return any(path[: len(other)] == other[: len(path)] for other in others)

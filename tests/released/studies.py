@@ -185,6 +185,35 @@ def skewed_clients():
     return {"model": "mlp", "data": "digits", "clients": 3, "alpha": 0.5, "seed": 3}
 
 
+def skewed_masks():
+    torch.manual_seed(0)
+    images = torch.rand(80, 1, 4, 4)
+    masks = data.TensorDataset(images, (images[:, 0] > 0.5).long())
+    return {"model": nn.Conv2d(1, 2, 1), "data": masks, "clients": 3, "alpha": 1.0, "seed": 2}
+
+
+#: a module, which release 5c1518a cannot import
+STAR = """
+from roleml.library.architectures import Architecture, ClientNames, Coordinator
+
+class Star(Architecture):
+    def build(self, setup):
+        return {
+            "profiles": [{"name": "server"}],
+            "roles": {
+                ClientNames.ALL: {"trainer": setup.trainer("server")},
+                "server": {"coordinator": setup.coordinator(Coordinator)},
+            },
+            "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
+        }
+"""
+
+
+def own_architecture():
+    Path("own_star.py").write_text(STAR)
+    return {"model": "mlp", "data": "digits", "architecture": "own_star.Star", "updates": "int8"}
+
+
 def train(name, rounds):
     """Train a study in the current folder. Return its result and its weights, or its error."""
     options = {"clients": 2, "metric": "loss", **globals()[name]()}

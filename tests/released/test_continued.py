@@ -23,7 +23,7 @@ CONTINUED = {
         random_subset_and_default_clients subset_with_generator shuffled_and_collated frozen_layer forecaster
         one_hot_labels skewed_clients""".split(),
     "a1609ed9": """regression_in_gossip regression_in_hierarchy months unseeded_subset weighted_sampler
-        frozen_layer forecaster one_hot_labels""".split(),
+        frozen_layer forecaster one_hot_labels skewed_masks own_architecture""".split(),
 }
 REFUSED = {"unseeded_subset": "the program sets no seed", "weighted_sampler": "with repetitions"}
 OTHERS = {

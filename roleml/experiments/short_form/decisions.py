@@ -17,6 +17,7 @@ from roleml.core.actor.checkpoints import SUFFIX
 from roleml.core.logs import warn_once
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
+from roleml.experiments.short_form.recorded_options import MAY_BE_PATHS
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.runs.compat import has_first_guesses
@@ -40,8 +41,6 @@ FORMAT = 1
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest
 _DECIDING_OPTIONS = (*DATA_KEYS, "data", "model", "model_args", "loss", "scale_target", "start_from")
-#: Paths may change between the parts of a run. The checksums of their files are compared instead.
-_MAY_BE_PATHS = ("data", "test", "validation", "start_from")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,14 +99,13 @@ class Decisions:
         saved = Saved.read(folder)
         if saved is None:
             return Decisions()
+        seed = saved.seed if saved.seeds_objects else 0
         if has_first_guesses(saved.settings):
-            seed = saved.seed if saved.seeds_objects else 0
             arguments = _guessed_model_arguments(Description.of_handwritten(saved.given))
             return Decisions(assumed={}, model_arguments=arguments, seed=seed, has_first_guesses=True)
         if not (folder / DECISIONS).exists():
-            return Decisions(
-                model_arguments=_guessed_model_arguments(Description.of_handwritten(saved.given))
-            )
+            arguments = _guessed_model_arguments(Description.of_handwritten(saved.given))
+            return Decisions(model_arguments=arguments, seed=seed)
         return _read_file(folder / DECISIONS)
 
     @staticmethod
@@ -163,6 +161,11 @@ class Decisions:
             needed = self._reconstruct_old_guesses(reading, passes_before, is_of_script=is_of_script)
         else:
             needed = self._stored_guesses_if_different(reading)
+        if self.seed is not None and "parts" not in needed:
+            from roleml.library.data.compat import decisions_of_refused_division  # needs NumPy
+
+            seeded = _with_decisions({"seed": self.seed, **reading}, needed)
+            needed = {**needed, **decisions_of_refused_division(seeded)}
         return _with_decisions(reading, needed)
 
     def _reconstruct_old_guesses(
@@ -236,7 +239,7 @@ def _deciding_options(section: Mapping[str, Any]) -> dict[str, Any]:
     options = {}
     for name in _DECIDING_OPTIONS:
         value = section.get(name)
-        is_path = name in _MAY_BE_PATHS and not isinstance(value, Named | int | float)
+        is_path = name in MAY_BE_PATHS and not isinstance(value, Named | int | float)
         if value is not None and not is_path:
             options[name] = plain(value)
     return options

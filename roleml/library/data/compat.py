@@ -5,6 +5,8 @@ That version stored no decisions. This module finds them again where later versi
 - A month such as `2021-03` was a word, and not a date.
 - The index of a table of pandas was an input, unless it looked like an identifier.
 - A loader that selects or collates its samples was read once, and its samples were divided in that order.
+
+That version and a1609ed9 also divided samples by labels that do not tell them apart, which is refused today.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
+from roleml.library.data.divisions import error_of_division
 from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array
 from roleml.library.data.strings import key_of
@@ -82,6 +85,26 @@ def decisions_of_first_guesses(
     if np.array_equal(order, np.arange(len(data.source.parts))):
         return {}
     return {"parts": _parts_in_order(data, order).to_dict()}
+
+
+def decisions_of_refused_division(reading: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the `parts` of a run that began with a division by labels which a new run would be refused.
+
+    `reading` has the `source` of the data, and the options to read them. Return `{}` for any other division.
+    """
+    if reading.get("alpha") is None and reading.get("classes_per_client") is None:
+        return {}
+    data = read_configured(reading)
+    error = error_of_division(data.targets, data.options)
+    if error is None:
+        return {}
+    option, _ = error
+    warn_once(
+        logger,
+        f"{option!r} cannot tell these samples apart by their labels, so the clients differ at most in "
+        "size. The run continues with the clients that it began with",
+    )
+    return {"parts": data._parts_for(data.options).to_dict()}
 
 
 def _old_table_schema(read_arguments: Mapping[str, Any], data: Data) -> dict[str, Any]:

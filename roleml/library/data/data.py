@@ -314,13 +314,17 @@ class Data:
         If the labels do not allow the requested non-IID division, divide evenly, and keep the error for
         `require_division` to raise.
         """
-        source = self.source
         options = self.options
         self._division_error = error_of_division(self.targets, options)
         if self._division_error is None:
             self.warnings += warnings_of_division(self.targets, options)
         else:
             options = replace(options, alpha=None, classes_per_client=None)
+        return self._parts_for(options)
+
+    def _parts_for(self, options: DataOptions) -> Parts:
+        """Assign the samples as these options say, without checking that the labels allow it."""
+        source = self.source
         return Parts(
             self.targets.strata,
             options,

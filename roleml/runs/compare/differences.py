@@ -23,7 +23,7 @@ MISSING: Any = object()
 _IGNORED_ACTOR_KEYS = (
     "broker src checkpoint resume debug tracing address contacts allow_pickle pickle_key_file".split()
 )
-_IGNORED_ANYWHERE = ("num_threads", "serializer_destination", STORED_DECISIONS)
+_IGNORED_ANYWHERE = ("num_threads", "serializer_destination", "must_apply", STORED_DECISIONS)
 #: An argument `device` may also be a sensor or a phone, whose data change the result.
 _TORCH_DEVICE = re.compile(r"None|((auto|cpu|cuda|mps|xpu)(:\d+)?,? ?)+")
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.decisions import Decisions
-from roleml.experiments.short_form.recorded_options import short_options
+from roleml.experiments.short_form.recorded_options import are_same_options, short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.compare.differences import (
     canonical_json,
@@ -27,6 +27,7 @@ from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_ru
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
 from roleml.runs.lock import locked
 from roleml.runs.options import IN_SWEEP, OPTIONS
+from roleml.runs.resuming import keys_of_one_version
 from roleml.runs.run import Run, set_aside
 from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
@@ -107,8 +108,10 @@ class PlannedRun:
         """Raise CommandError if the folder has the results of another configuration, or of other data."""
         if not (self.done or self.ended_early):
             return
-        changed = _changed_settings(self.folder, self.config)
-        saved = (Run.read(self.folder).settings or {}).get(DATA_CHECKSUM)
+        run = Run.read(self.folder)
+        is_same = are_same_options(run.details.get(OPTIONS), self.options)
+        changed = _changed_settings(self.folder, self.config, has_same_options=is_same)
+        saved = (run.settings or {}).get(DATA_CHECKSUM)
         if not changed and saved is not None and saved != data_checksum(self.config):
             changed.append("its data files have changed")
         if changed:
@@ -194,8 +197,13 @@ def planned(
     return runs
 
 
-def _changed_settings(folder: Path, config: Mapping[str, Any]) -> list[str]:
-    """Return a text like "lr was 0.1" for each setting in which the run in `folder` differs from `config`."""
+def _changed_settings(
+    folder: Path, config: Mapping[str, Any], *, has_same_options: bool = False
+) -> list[str]:
+    """Return a text like "lr was 0.1" for each setting in which the run in `folder` differs from `config`.
+
+    With `has_same_options`, both configurations were generated from the same options.
+    """
     with reading(folder / CONFIG):
         before = relevant_settings(load_yaml(folder / CONFIG))
         now = relevant_settings(config)
@@ -205,6 +213,10 @@ def _changed_settings(folder: Path, config: Mapping[str, Any]) -> list[str]:
         for each in settings(now):
             if each.path[-1] == "seed" and each.path not in written and each.path[:-2] in written:
                 before = replaced(before, each.path, each.value)
+    if has_same_options:
+        for path in keys_of_one_version(before, now):
+            before = replaced(before, path, None)
+            now = replaced(now, path, None)
     found = differences([before, now])
     drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
     return [f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))]

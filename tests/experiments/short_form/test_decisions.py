@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import logging
+import shutil
 from pathlib import Path
 
 import numpy as np
 import pytest
+import yaml
 
-from roleml import federated
+from roleml import federated, simulation
+from roleml.experiments.experiment import Experiment
 from roleml.library.data import data as data_module
 from roleml.library.data import parts as parts_module
 from roleml.library.data.data import read
@@ -18,6 +21,7 @@ from roleml.library.floors import Floors
 from roleml.library.rounds import stored_scores
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.shared.usage import CommandError
+from roleml.simulation.sweep.plan import planned
 
 DECISIONS = Path("saved/decisions.json")
 
@@ -134,6 +138,48 @@ def test_a_changed_option_of_the_data_is_named():
     train(table(), 2)
     with pytest.raises(CommandError, match=r"other settings: .*alpha.*Restore"):
         train(table(), 4, alpha=0.5)
+
+
+def remove_generated_key(config):
+    """Act as an earlier version, which did not derive the coordinator's `test_at_clients`."""
+    del config["roles"]["server"]["coordinator"]["options"]["test_at_clients"]
+
+
+@pytest.mark.parametrize("options_in", ["checkpoints", "run"])
+def test_a_key_that_nobody_has_set_does_not_stop_a_run_but_an_added_option_does(options_in):
+    first = train(table(), 1)
+    file = Path("saved/settings.json")
+    stored = json.loads(file.read_text())
+    remove_generated_key(stored["given"])
+    remove_generated_key(stored["settings"])
+    if options_in == "run":
+        del stored["options"]
+    else:
+        shutil.rmtree(first.folder)
+    file.write_text(json.dumps(stored))
+    with pytest.raises(CommandError, match="patience was"):
+        train(table(), 2, patience=3)
+    assert [row["round"] for row in train(table(), 2).metrics] == [2]
+
+
+def test_a_sweep_keeps_a_run_that_lacks_a_key_which_nobody_has_set():
+    def plan(**changes):
+        options = {"model": "mlp", "data": table(), "clients": 2, "rounds": 1, **changes}
+        (run,) = planned(Experiment(Path("x.yaml").absolute(), {"federated": options}), {}, 1, Path("sweep"))
+        return run
+
+    first = plan()
+    first.prepare()
+    file = first.folder / "config.yaml"
+    simulation.run(Experiment.load(file), record=first.folder)
+    first.save_options()
+    stored = yaml.safe_load(file.read_text())
+    remove_generated_key(stored)
+    file.write_text(yaml.safe_dump(stored))
+    plan().refuse_other_results()
+    for option in ("patience", "rounds"):
+        with pytest.raises(CommandError, match=f"{option} was"):
+            plan(**{option: 3}).refuse_other_results()
 
 
 @pytest.mark.parametrize(
