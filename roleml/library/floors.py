@@ -1,18 +1,22 @@
 """The floors of a site, as the library keeps them in the process of a submitted run.
 
 A standing device derives them from its rules. They come from a file that the environment names, so they also
-hold in a script's process, and no message can change them. Anywhere else, there are none.
+hold in a script's process, and no message can change them. The hub derives its own from the rules that
+the run's sites have published. Anywhere else, there are none.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Any
+
+from roleml.library.caveats import CaveatKind
 
 FLOORS = "ROLEML_FLOORS"
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
@@ -38,6 +42,11 @@ class Floors:
     #: the fewest clients with which a secure sum begins, or 0 if none is required; and with which it ends
     sites: int = 0
     threshold: int = 2
+    #: true if no run gets a column that looks like an identifier; and the columns that the owner exempts
+    withholds_identifiers: bool = False
+    allowed_identifiers: list[str] = field(default_factory=list)
+    #: only at the hub: the fewest rows of a class whose total a result may show
+    least_total: int = 1
 
     def columns_of(self, file: Path) -> list[dict[str, Any]]:
         """Return the entries of `columns` for a file or folder."""
@@ -82,6 +91,33 @@ def impose(given: Floors, file: Path) -> None:
     file.write_text(json.dumps(asdict(given)), encoding="utf-8")
     os.environ[FLOORS] = str(file)
     _read.cache_clear()
+    warn_owner.cache_clear()
+
+
+@cache
+def warn_owner(text: str) -> None:
+    """Write a warning to the site's own log, once. Unlike a logged warning, it never leaves the site."""
+    sys.stderr.write(f"warning, not sent: {text}\n")
+
+
+def record_rare_rows() -> None:
+    """Tell the owner that rows of rare classes are left out, and remember that for the run's caveats."""
+    warn_owner("the rule 'min_count' leaves out the rows of rare classes")
+    record_effect(CaveatKind.RARE_ROWS_LEFT_OUT)
+
+
+def record_effect(kind: CaveatKind) -> None:
+    """Remember that a floor has changed the run's scores. A file outlasts restarts, and serves scripts."""
+    _effect_file(kind).touch()
+
+
+def has_effect(kind: CaveatKind) -> bool:
+    """Return True if a process of this run has called `record_effect` on this machine."""
+    return bool(os.environ.get(FLOORS)) and _effect_file(kind).exists()
+
+
+def _effect_file(kind: CaveatKind) -> Path:
+    return Path(os.environ[FLOORS]).with_name(kind.value)
 
 
 @cache

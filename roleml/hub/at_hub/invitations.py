@@ -16,8 +16,9 @@ import yaml
 
 from roleml.core.builders.value_types import without_empty
 from roleml.hub.common.formats import checked_content
-from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.hub.site_rules.rules import IDENTIFIERS, SAFE_RULES
 from roleml.hub.site_rules.settings import DEVICE_FILE
+from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replacing
 from roleml.shared.text_files import read_text
 from roleml.shared.yaml_files import YAMLError, load_yaml
@@ -34,6 +35,7 @@ _OF_DEVICE = f"""\
 #
 # This file has the rules of your site. You may change them at any time, without a restart.
 # To run the code of users, add the line that their 'roleml key' prints, or 'ask_to_trust: true'.
+# {IDENTIFIERS} withholds columns such as patient_id. To allow one, add 'allow_identifiers: [NAME]'.
 # Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
 """
 _OF_USER = f"""\
@@ -59,6 +61,9 @@ def invite_device(
     An existing invitation keeps its other keys, since a device may be using it.
     """
     file = folder / f"{name}{SUFFIX}"
+    if changes.get("environment"):  # further variables must not remove the rule among them
+        rule = value_at(load_yaml(file) if file.exists() else SAFE_RULES, "environment", IDENTIFIERS)
+        changes = {**changes, "environment": without_empty({IDENTIFIERS: rule, **changes["environment"]})}
     if file.exists():
         return _write_private_file(file, _set_yaml_keys(read_text(file), {**changes, **login}))
     rules = without_empty({**SAFE_RULES, "sites": sites, **changes})

@@ -26,6 +26,7 @@ from roleml.experiments.short_form.target_scaling import choose_output_scale
 from roleml.library.analytics.labels import LABELS, count_samples_by_label, label_terms, labels_in
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.data.schema import Schema
+from roleml.library.floors import floors
 from roleml.library.models.frameworks import KERAS, LIGHTNING
 
 _UNLISTED_CLASSES = "the names of the classes stay at this site; list all of them as 'classes'"
@@ -114,11 +115,14 @@ class FormatDescriber(TermClient):
     def _plan_with_classes(self, labels: list[str]) -> Plan:
         """Return the training with the classes that a simulation would find in data with these labels.
 
-        Raises ValueError if this site has a further label, which is too rare at each site to be told.
+        Raises ValueError if this site would train on a further label, which is too rare to be told.
         """
         plan = self._own_plan
         assert plan.data is not None
-        if set(self._label_counts) <= set(labels):
+        needed = set(self._label_counts)
+        if plan.data.targets.y.ndim == 1:  # the training leaves out rare classes, but no mask
+            needed = {label for label in needed if self._label_counts[label] >= floors().min_count}
+        if needed <= set(labels):
             classes = list(labels)
             ignored = plan.data.targets.ignored
             if ignored is not None and 0 <= ignored < len(classes):  # no class may get its number
@@ -130,7 +134,7 @@ class FormatDescriber(TermClient):
                 return plan
         highest = max([1, *map(int, labels)])
         classes = list(map(str, range(highest + 1)))  # raw labels are not renumbered
-        if not plan.is_raw or not set(self._label_counts) <= set(classes):
+        if not plan.is_raw or not needed <= set(classes):
             raise ValueError(_UNLISTED_CLASSES)
         return plan.assuming(classes=classes)
 

@@ -136,7 +136,7 @@ class RunProcess:
             error_log=ErrorLog(Path(self._job.results, ERROR_LOG)),
         )
         self._network.censor = self.censor.body
-        if settings.rules_in_force:
+        if settings.rules_of_process:
             check_rules(settings, run, digest)  # they may have changed since the device accepted the run
             impose(floors_for(settings, run), self._folder / "floors.json")
         if run.noise and run.noise.is_own and run.noise.epsilon:

@@ -252,7 +252,7 @@ class Supervisor:
 
     def _is_outdated(self, part: _Part, run: Assignment) -> bool:
         """Tell whether a process has begun with another assignment, or with other rules."""
-        return run != part.assignment or part.rules != self._settings().rules_in_force
+        return run != part.assignment or part.rules != self._settings().rules_of_process
 
     def _is_stopped(self, run: Assignment) -> bool:
         """Tell whether the owner has stopped a run. That takes effect even while the hub is offline."""
@@ -281,7 +281,7 @@ class Supervisor:
         folder = self._folder / "parts" / run.token
         results = self._folder / "runs" / str(run.number)
         environment = process_environment(settings, self._folder, self._broker)
-        part.rules = settings.rules_in_force
+        part.rules = settings.rules_of_process
         part.began_s = time.monotonic()
         part.unread = b""
         part.counted = 0

@@ -351,6 +351,8 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
         steps=steps,
         sites=sites,
         threshold=threshold,
+        withholds_identifiers=settings.withholds_identifiers,
+        allowed_identifiers=settings.allow_identifiers,
     )
 
 

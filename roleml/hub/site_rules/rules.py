@@ -24,12 +24,17 @@ from roleml.core.builders.value_types import (
 #: the name of the data that a device gives to all runs
 ANY = "*"
 MIN_COUNT_WITH_KEYS = 5
+#: With this variable under `environment`, a site withholds identifiers. It is not a key of its own, because
+#: a site of an earlier release would refuse an invitation with such a key.
+IDENTIFIERS = "ROLEML_IDENTIFIERS"
+WITHHOLD = "withhold"
 #: The rules of an invitation, as they are written in a device's file.
 SAFE_RULES: Mapping[str, Any] = {
     "min_count": MIN_COUNT_WITH_KEYS,
     "requires": ["secure-sum"],
     "approve": True,
     "max_seconds": 86400,
+    "environment": {IDENTIFIERS: WITHHOLD},
 }
 
 _POSITIVE = Number("a number", 0, above=True)
@@ -128,6 +133,9 @@ class Rules:
         bool, "signed code of a user who is not under 'trusts' waits for the owner to trust that submission"
     ] = False
     max_seconds: Annotated[float | None, Field(_POSITIVE, "end a run this long after it began here")] = None
+    allow_identifiers: Annotated[
+        list[str], Field(_NAMES, "the columns that runs may use although they look like identifiers")
+    ] = field(default_factory=list)
 
 
 def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
@@ -142,6 +150,8 @@ def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
         found["requires"] = _read_requirements(values["requires"], problems)
     elif "requires" in values:
         found["requires"] = None
+    if values.get("environment", {}).get(IDENTIFIERS, WITHHOLD) != WITHHOLD:
+        problems.add(("environment", IDENTIFIERS), f"expected {WITHHOLD}; else remove it", at_value=True)
     given = values.get("epsilon")
     if given is not None:
         if not isinstance(given, Mapping):

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import logging
 import os
 import re
 import shlex
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -27,12 +28,15 @@ from roleml.core.builders.value_types import (
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import with_host
 from roleml.hub.common.messages import HUB
-from roleml.hub.site_rules.rules import ANY, MIN_COUNT_WITH_KEYS, Rules, read_rules
+from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, Rules, read_rules
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
+from roleml.runs.settings import settings as values_in
 from roleml.shared.launchers import launcher_command
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
+
+logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound="Settings")
 
@@ -44,6 +48,8 @@ _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
 OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
+#: The keys that protect a site. A second value would cancel the first, so it makes the file invalid.
+_PROTECTING = (*(rule.name for rule in fields(Rules)), "works_for", "signed_only", "sites", "environment")
 
 
 def _period_includes(hours: str, moment: datetime.datetime) -> bool:
@@ -183,6 +189,18 @@ class DeviceSettings(Rules, Settings):
         return self.min_count or 1
 
     @property
+    def withholds_identifiers(self) -> bool:
+        """True if runs do not get columns that look like identifiers, as with a new invitation."""
+        return IDENTIFIERS in self.environment
+
+    @property
+    def rules_of_process(self) -> dict[str, object]:
+        """The rules that a run's process keeps. It has to start again if they change."""
+        if self.withholds_identifiers:
+            return {**self.rules_in_force, "allow_identifiers": self.allow_identifiers}
+        return self.rules_in_force
+
+    @property
     def rules_in_force(self) -> dict[str, object]:
         """The rules that limit what a run does, by their keys."""
         rules = {key: getattr(self, key) for key in ("columns", "requires", "epsilon", "max_seconds")}
@@ -247,10 +265,20 @@ def read_device_keys(file: Path) -> dict[str, Any]:
 
 
 def _load_document(file: Path) -> tuple[Any, Problems]:
-    """Return the content of a file, and an empty list of problems that knows its lines."""
+    """Return the content of a file, and a list of problems that has each rule which is written twice."""
     with reading(file):
-        document, marks = load_yaml_with_marks(file)
-    return checked_content(document or {}, file), Problems(marks)
+        document, marks = load_yaml_with_marks(file, log=False)
+    document = checked_content(document or {}, file)
+    problems = Problems(marks)
+    paths = [each.path for each in values_in(document)] if marks.repeated else []
+    protecting = {marks.key(path): path for path in paths if path[0] in _PROTECTING}
+    for repeated in marks.repeated:
+        if repeated.mark in protecting:
+            text = f"it is given twice, which would cancel the value at {repeated.ignored}; join the two"
+            problems.add(protecting[repeated.mark], text)
+        else:
+            logger.warning("%s: %s", repeated.mark, repeated)
+    return document, problems
 
 
 def _validate_and_convert(

@@ -20,7 +20,16 @@ from roleml.library.data.parts import Parts
 from roleml.library.data.sample_hashes import duplicate_fraction
 from roleml.library.data.sources import Array, Source
 from roleml.library.data.strings import key_of, some
-from roleml.library.data.tables.group_columns import groups_in, is_identifier_name
+from roleml.library.data.tables.group_columns import (
+    MAX_DIFFERENCE_RATIO,
+    MIN_DISTINCT,
+    MIN_DISTINCT_IF_NAMED,
+    MIN_EXPECTED_DIFFERENCES,
+    chance_to_differ,
+    groups_in,
+    is_constant_per_identifier,
+    is_identifier_name,
+)
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.targets import Targets
 
@@ -31,14 +40,6 @@ _SEARCHED_COLUMNS = 60
 _COMPARED_CELLS = 1_000_000
 _MIN_COMPARED_ROWS = 64
 _MAX_COMPARED_ROWS = 2000
-#: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
-_MIN_DISTINCT_IF_NAMED = 10
-#: the distinct values that an identifier with any other name needs
-_MIN_DISTINCT = 20
-#: A column determines another if its equal rows differ there at most this often, relative to random rows.
-_MAX_DIFFERENCE_RATIO = 0.05
-#: the differences that chance must predict before their absence counts as evidence
-_MIN_EXPECTED_DIFFERENCES = 15
 #: the rank correlation from which a column gives a number away
 _CORRELATION = 0.999
 _BIRTH = re.compile(r"birth|born|\bdob\b")
@@ -172,7 +173,7 @@ class _LeakSearch:
             return rows
         _, first, group = np.unique(groups[rows], return_index=True, return_inverse=True)
         y = self._y[rows, 0]
-        if np.mean(y != y[first][group]) <= _MAX_DIFFERENCE_RATIO * _chance_to_differ(y):
+        if np.mean(y != y[first][group]) <= MAX_DIFFERENCE_RATIO * chance_to_differ(y):
             return np.sort(rows[first])
         return rows
 
@@ -229,7 +230,7 @@ class _LeakSearch:
                 continue
             count = len(np.unique(known))
             is_client = key_of(name) in clients
-            min_count = _MIN_DISTINCT_IF_NAMED if is_named or is_client else _MIN_DISTINCT
+            min_count = MIN_DISTINCT_IF_NAMED if is_named or is_client else MIN_DISTINCT
             if count < min_count:
                 continue
             if np.isin(values[is_held], values[~is_held]).sum() < min_shared_rows:
@@ -237,7 +238,7 @@ class _LeakSearch:
             is_number = self._kinds[name] == "number" and not is_named
             order = np.argsort(values, kind="stable")[: len(known)]
             same = np.diff(values[order]) == 0
-            determines_target = _is_constant_per_identifier(y[order], same, is_number)
+            determines_target = is_constant_per_identifier(y[order], same, is_number)
             if is_client or options.group or options.time_column:  # the user expects such rows
                 is_identifier = determines_target
             else:
@@ -245,7 +246,7 @@ class _LeakSearch:
                 is_identifier = (
                     is_named
                     or determines_target
-                    or sum(_is_constant_per_identifier(column, same, True) for column in others) > 1
+                    or sum(is_constant_per_identifier(column, same, True) for column in others) > 1
                 )
             if is_identifier:
                 candidates.append((determines_target, is_named, count, name))
@@ -257,7 +258,7 @@ class _LeakSearch:
         """Return True if a column's values number the rows: in order, restarting in each file,
         or shuffled.
         """
-        if len(values) < _MIN_DISTINCT or np.isnan(values).any() or (values % 1).any():
+        if len(values) < MIN_DISTINCT or np.isnan(values).any() or (values % 1).any():
             return False
         steps = np.diff(values[: _SEARCHED_ROWS // 2])
         if np.mean(steps == 1) > 0.5 and np.count_nonzero(steps < 1) < len(self._rows.table.sizes):
@@ -319,11 +320,6 @@ def _class_balanced_rows(rows: Array, labels: Array, size: int) -> Array:
     return np.asarray(rows[np.sort(order[np.argsort(place_in_class, kind="stable")[:size]])])
 
 
-def _chance_to_differ(values: Array) -> float:
-    """Return the probability that two random draws from `values` differ (the Gini impurity)."""
-    return float(1 - np.square(np.unique(values, return_counts=True)[1] / len(values)).sum())
-
-
 def _target_rarely_changes(changes: Array, compared: Array, y: Array, allowed_changes: int) -> Array:
     """Return, for each column, whether sorting by it makes the target `y` change far less often than by
     chance.
@@ -332,33 +328,14 @@ def _target_rarely_changes(changes: Array, compared: Array, y: Array, allowed_ch
     `changes` marks where the target differs, and `compared` the neighbours that count. `allowed_changes`
     are free, such as the borders between classes.
     """
-    by_chance = compared.sum(axis=1) * _chance_to_differ(y) - allowed_changes
+    by_chance = compared.sum(axis=1) * chance_to_differ(y) - allowed_changes
     if len(y) > 1:
-        is_evident = (by_chance >= _MIN_EXPECTED_DIFFERENCES) & (compared.mean(axis=1) >= 0.5)
+        is_evident = (by_chance >= MIN_EXPECTED_DIFFERENCES) & (compared.mean(axis=1) >= 0.5)
     else:
         is_evident = False
     return np.asarray(
-        is_evident & ((changes & compared).sum(axis=1) - allowed_changes <= _MAX_DIFFERENCE_RATIO * by_chance)
+        is_evident & ((changes & compared).sum(axis=1) - allowed_changes <= MAX_DIFFERENCE_RATIO * by_chance)
     )
-
-
-def _is_constant_per_identifier(values: Array, same_identifier: Array, reject_trends: bool) -> bool:
-    """Return True if `values` are nearly constant for each identifier, as a patient's birth year is.
-
-    The rows are sorted by identifier, and `same_identifier[i]` is True if rows `i` and `i + 1` share it.
-    With `reject_trends`, values that rise or fall with the identifier do not count, since they are
-    probably computed from it.
-    """
-    values = np.nan_to_num(values, nan=np.finfo(np.float32).min)
-    steps = np.diff(values)
-    chance = _chance_to_differ(values)
-    if (
-        same_identifier.sum() * chance < _MIN_EXPECTED_DIFFERENCES
-        or np.count_nonzero(steps[same_identifier]) > _MAX_DIFFERENCE_RATIO * same_identifier.sum() * chance
-    ):
-        return False
-    turns = np.count_nonzero(np.diff(np.sign(steps[~same_identifier & (steps != 0)])))
-    return not reject_trends or bool(turns > 0.25 * chance * np.count_nonzero(~same_identifier))
 
 
 def _rank_correlation(y: Array, order: Array, present: Array) -> Array:
@@ -376,4 +353,4 @@ def _rank_correlation(y: Array, order: Array, present: Array) -> Array:
     correlation = (target_ranks * column_ranks).sum(axis=1) / np.maximum(
         np.sqrt((target_ranks * target_ranks).sum(axis=1) * (column_ranks * column_ranks).sum(axis=1)), 1
     )
-    return np.asarray(correlation * (count[:, 0] >= max(_MIN_DISTINCT, len(y) / 2)))
+    return np.asarray(correlation * (count[:, 0] >= max(MIN_DISTINCT, len(y) / 2)))

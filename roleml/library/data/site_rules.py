@@ -11,7 +11,7 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array
-from roleml.library.floors import floors
+from roleml.library.floors import floors, record_rare_rows
 
 logger = logging.getLogger("roleml.data")
 
@@ -55,7 +55,7 @@ def apply_min_count(indices: Array, part: str, labels: Array | None, train: Arra
         train_classes, counts = np.unique(labels[train], return_counts=True)
         kept = indices[np.isin(labels[indices], train_classes[counts >= site.least_rows])]
         if len(kept) < len(indices):
-            warn_once(logger, "its rule 'min_count' leaves out the rows of rare classes")
+            record_rare_rows()
         indices = kept
     if part in ("train", "all"):
         site.require_rows(len(indices))

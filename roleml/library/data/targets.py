@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from itertools import compress
 
 import numpy as np
 
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.library.data.strings import name_of, normalise_typography, some
+from roleml.library.floors import floors, record_rare_rows, warn_owner
 from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
@@ -108,6 +110,8 @@ class Targets:
         elif len(source.target) > 1 and self.task == "classification" and _is_one_hot(labels[self.usable]):
             self.classes = self.classes or source.target
             labels = np.array(source.target, object)[labels.argmax(axis=1)]
+        if self._listed_classes and labels.ndim == 1 and floors().min_count > 1:
+            self._drop_rare_unlisted_classes(labels)
         y, self.strata[self.usable] = encode(labels[self.usable])
         self.y = np.zeros((size, *y.shape[1:]), y.dtype)
         self.y[self.usable] = y
@@ -204,7 +208,40 @@ class Targets:
                     f"{message}, and the part 'train' only {some(self.classes[at] for at in trained)}; use "
                     "the same names in both, or name only the data for training"
                 )
-            self.warnings.append(f"{message}, which the part 'train' lacks")
+            self._warn_of_classes(f"{message}, which the part 'train' lacks")
+
+    def _warn_of_classes(self, text: str) -> None:
+        """Add a warning that tells which classes occur. Under `min_count`, only the site's owner gets it."""
+        if floors().min_count > 1:
+            warn_owner(text)
+        else:
+            self.warnings.append(text)
+
+    def _drop_rare_unlisted_classes(self, labels: Array) -> None:
+        """Mark the samples of classes that the run does not list, and that `min_count` hides, as unusable.
+
+        A submitter cannot know these classes. If no frequent class is listed, the list is simply wrong, and
+        nothing is dropped: the error that follows must not depend on whether a guessed name occurs.
+        """
+        rows = np.flatnonzero(self.usable & _has_label(labels) & (labels != self.ignored))
+        values, codes = _unique(labels[rows])
+        if self.task == "classification":
+            names_by_value = [{name} for name in self._class_names(values)]
+        elif self.task == "multilabel" and labels.dtype == object:
+            self._separator = _list_separator(set(values))
+            names_by_value = list(map(self._parse_label_list, values))
+        else:
+            return
+        counts = Counter[str]()
+        for names, count in zip(names_by_value, np.bincount(codes), strict=True):
+            counts.update(dict.fromkeys(names, count))
+        rare = {name for name, count in counts.items() if count < floors().min_count}
+        unlisted = set(compress(counts, positions(list(counts), self.classes) < 0))
+        dropped = rare & unlisted
+        if dropped and counts.keys() - rare - unlisted:
+            is_dropped = np.array([not dropped.isdisjoint(names) for names in names_by_value])
+            self.usable[rows[is_dropped[codes]]] = False
+            record_rare_rows()
 
     def _drop_unlabelled(self, is_unlabelled: Array) -> None:
         """Mark the samples in this mask as unusable, and add a warning. Raise ValueError if none remain."""
@@ -296,11 +333,11 @@ class Targets:
         y = numbers[codes]
         codes = np.where(is_class[codes], codes, 0)
         if "NA" in names and not self._listed_classes:
-            self.warnings.append(
+            self._warn_of_classes(
                 f"{self._where} has the class 'NA'; if it marks a gap, write 'missing: [NA]'"
             )
         if len(self.classes) == 1:
-            self.warnings.append(f"{self._where} has only the class {names[0]!r}, so every model is right")
+            self._warn_of_classes(f"{self._where} has only the class {names[0]!r}, so every model is right")
         elif labels.dtype != object and not self._listed_classes and not np.array_equal(y, labels):
             if self._source.target or self._source.files:
                 hint = ""
@@ -342,7 +379,7 @@ class Targets:
             )
         lacking = [name for at, name in enumerate(self._listed_classes) if at not in numbers]
         if lacking:
-            self.warnings.append(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
+            self._warn_of_classes(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
         return numbers
 
     def _encode_regression(self, labels: Array) -> tuple[Array, Array]:
@@ -375,10 +412,7 @@ class Targets:
             raise ValueError(f"'task: multilabel' needs names, or columns of 0 and 1, in {self._where}")
         else:
             cells = set(labels) - {None}
-            separator = next(
-                (separator for separator in "|;," if any(separator in cell for cell in cells)), None
-            )
-            self._separator = "," if all(map(_LIST.fullmatch, cells)) else separator
+            self._separator = _list_separator(cells)
             self._class_numbers(sorted(set().union(*map(self._parse_label_list, cells))))
             y = self._multi_hot(labels)
         return y, (y / (y.sum(axis=0) + 1)).argmax(axis=1)  # the rarest label of each sample
@@ -407,6 +441,13 @@ def _unique(labels: Array) -> tuple[Array, Array]:
     places = {name: at for at, name in enumerate(sorted(set(names)))}
     codes = np.fromiter(map(places.__getitem__, names), np.intp, len(names))
     return np.array(list(places), object), codes.reshape(labels.shape)
+
+
+def _list_separator(cells: set[str]) -> str | None:
+    """Return the character between the class names in multilabel cells, or None for spaces."""
+    if all(map(_LIST.fullmatch, cells)):
+        return ","
+    return next((separator for separator in "|;," if any(separator in cell for cell in cells)), None)
 
 
 def _has_negative(labels: Array) -> bool:

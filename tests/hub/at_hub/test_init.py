@@ -115,6 +115,7 @@ def test_a_second_call_adds_names_and_keeps_the_rest(users: dict[str, Any], devi
     west = read_settings(DeviceSettings, Path("study/west.invitation"), data=".")
     assert (west.approve, west.min_count, west.columns["*"].only) == (False, 5, ["age", "no"])
     assert west.sites == after.devices
+    assert west.withholds_identifiers
     north.write_text(invited + "columns:\n  never:\n  - name\n# mine\nworks_for: [alice]\n")
     moved = ["--broker", "amqp://admin:secret@other.example", "--device-file", "rules.yaml"]
     assert main(["hub", "init", "study", *moved, "--devices", "north"]) == 0

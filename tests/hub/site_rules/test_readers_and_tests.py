@@ -177,7 +177,7 @@ def test_a_continued_run_needs_neither_a_sample_nor_a_signature(sites: Sites, tr
         ("readmissions", {"normalize": True}, "needs the means or categories"),
         ("diseases", {}, "the names of the classes stay at this site"),
         ("stages", {}, ""),
-        ("rare_stage", {}, "list all of them as 'classes'"),
+        ("rare_stage", {}, ""),
         ("broken", {}, "ValueError"),
     ],
 )

@@ -59,14 +59,14 @@ def cells(file: Path, **options: Any) -> dict[str, list[Any]]:
 
 @pytest.mark.parametrize(("rare", "kept"), [(4, 12), (5, 17)])
 def test_a_class_with_too_few_rows_for_training_is_left_out_with_a_warning(
-    impose: Impose, rare: int, kept: int, caplog: pytest.LogCaptureFixture
+    impose: Impose, rare: int, kept: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     impose(least_rows=5)
     test = patients("test.csv", flu=5, cold=5, pox=9)
     data = read(patients(flu=6, cold=6, pox=rare), validation=0, test=test)
     assert data.size("train") == kept
     assert data.size("test") == (10 if rare == 4 else 19)
-    assert ("leaves out the rows of rare classes" in caplog.text) == (rare == 4)
+    assert ("leaves out the rows of rare classes" in capsys.readouterr().err) == (rare == 4)
 
 
 @pytest.mark.parametrize("part", ["train", "all"])

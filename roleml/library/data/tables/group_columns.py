@@ -21,6 +21,14 @@ _ENTITY = re.compile(
     r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"
     r"( ?(id|no|nr|num|number|code|key|name))?"
 )
+#: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
+MIN_DISTINCT_IF_NAMED = 10
+#: the distinct values that an identifier with any other name needs
+MIN_DISTINCT = 20
+#: A column determines another if its equal rows differ there at most this often, relative to random rows.
+MAX_DIFFERENCE_RATIO = 0.05
+#: the differences that chance must predict before their absence counts as evidence
+MIN_EXPECTED_DIFFERENCES = 15
 #: Files may have one identifier as 7, 007 and 7.0.
 _INTEGER_ID = re.compile(r"^0*(\d+)(?:[.,]0)?$")
 
@@ -29,6 +37,30 @@ def is_identifier_name(name: str) -> bool:
     """Tell whether the name of a column is that of an identifier, such as `patient` or `StoreID`."""
     words = re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))
     return bool(_ENTITY.fullmatch(" ".join(words).lower()))
+
+
+def chance_to_differ(values: Array) -> float:
+    """Return the probability that two random draws from `values` differ (the Gini impurity)."""
+    return float(1 - np.square(np.unique(values, return_counts=True)[1] / len(values)).sum())
+
+
+def is_constant_per_identifier(values: Array, same_identifier: Array, reject_trends: bool) -> bool:
+    """Return True if `values` are nearly constant for each identifier, as a patient's birth year is.
+
+    The rows are sorted by identifier, and `same_identifier[i]` is True if rows `i` and `i + 1` share it.
+    With `reject_trends`, values that rise or fall with the identifier do not count, since they are
+    probably computed from it.
+    """
+    values = np.nan_to_num(values, nan=np.finfo(np.float32).min)
+    steps = np.diff(values)
+    chance = chance_to_differ(values)
+    if (
+        same_identifier.sum() * chance < MIN_EXPECTED_DIFFERENCES
+        or np.count_nonzero(steps[same_identifier]) > MAX_DIFFERENCE_RATIO * same_identifier.sum() * chance
+    ):
+        return False
+    turns = np.count_nonzero(np.diff(np.sign(steps[~same_identifier & (steps != 0)])))
+    return not reject_trends or bool(turns > 0.25 * chance * np.count_nonzero(~same_identifier))
 
 
 def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:

@@ -18,6 +18,7 @@ from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.group_columns import groups_in, repeating_identifiers, times_in
 from roleml.library.data.tables.permitted_columns import permitted_grid
 from roleml.library.data.tables.renaming import rename, rename_hints
+from roleml.library.data.tables.site_identifiers import withheld_identifiers
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, unify_column_names
 from roleml.shared.errors import option_error
@@ -65,6 +66,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         ValueError: a table cannot be read, or lacks a column that an option names.
     """
     grids = [permitted_grid(piece, options) for piece in pieces]
+    written_names = [name for grid in grids for name in grid.names]
     rename_notes = rename(grids, options.rename or {})
     schema = options.schema or {}
     schema_kinds = {each["name"]: each["kind"] for each in schema.get("inputs", ())}
@@ -156,6 +158,11 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     source.groups = groups_in(table, group)
     source.times = times_in(table, time)
     source.structure += unused
+    required = {*chosen_inputs, *target, *by, *time}
+    readable = table.columns.keys() - (set(source.structure) - required) - set(files)
+    renamed = zip((name for grid in grids for name in grid.names), written_names, strict=True)
+    headings = {name: written for name, written in renamed if name in readable}
+    source.structure += withheld_identifiers(table, pieces, headings, required)
 
     # 4. Guess the image files, the target and the inputs, unless the options name them.
     candidates = [
