@@ -101,18 +101,18 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             warnings = [*warnings, *label_warnings(plan, description, model)]
             warnings += loss_warnings(plan, description, model)
             warnings += framework_warnings(plan, model, sample)
-            description = replace(description, notes=_with_data_notes(description.notes, sample))
+            description = replace(description, notes=_with_data_notes(description.notes, sample, model))
     experiment = experiment.as_validated(description).with_notes(("warning", text) for text in warnings)
     return Validated(experiment, plan, model, partial, check_warnings, warnings)
 
 
-def _with_data_notes(notes: RunNotes, data: Data | None) -> RunNotes:
+def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes:
     """Add the classes, leaks and trivial baseline of a training's data, which each of its reports needs."""
     from roleml.runs.score_lines import baseline_of_data  # needs NumPy
 
     if data is None:
         return notes
-    lines = [*baseline_of_data(data, "test"), *(("note", leak) for leak in data.leaks)]
+    lines = [*baseline_of_data(data, "test", model), *(("note", leak) for leak in data.leaks)]
     return replace(notes, classes=data.schema.classes).with_lines(lines)
 
 

@@ -274,7 +274,10 @@ class Overview:
         trial = trial_findings(self._model.element)
         options = self.plan.options
         if trial.get("one_class") or getattr(self.model, "predicts_one_class", False):
-            yield "note", "the labels are one-hot or soft, so the model predicts one class; else set 'task'"
+            if self.plan.schema.classes:
+                yield "note", "the labels are one-hot, so the model predicts one class; else set 'task'"
+            else:
+                yield "note", "the model predicts shares, like the labels; else write 'task: classification'"
             return
         if self._has_one_hot_labels():
             yield (
@@ -380,7 +383,7 @@ class Overview:
         is_from_scripts = prefix == CLIENTS and self.plan.options.script
         if data is not None and prefix is not None and not is_from_scripts:
             split = "validation" if prefix.endswith("val_") else "test"
-            yield from baseline_of_data(data, split)
+            yield from baseline_of_data(data, split, self.model)
             yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
         yield from self._client_spread_lines(result, data, worst_clients)
         yield from self._participation_lines(outcome, result)

@@ -86,9 +86,9 @@ def lines_of_test(result: Mapping[str, Any], shown_prefix: str = "") -> Iterator
             yield name, f"{format_with_intervals(scores, '')} on {scores['samples']:,} samples"
 
 
-def baseline_of_data(data: Data, split: str) -> Iterator[Line]:
+def baseline_of_data(data: Data, split: str, model: Any) -> Iterator[Line]:
     """Yield the scores on the "test" or "validation" split of the best constant for the training data."""
-    baseline = baseline_of(data, split)
+    baseline = baseline_of(data, split, model)
     if baseline:
         yield "baseline", f"{format_scores(baseline.scores, '')} by always predicting {baseline.answer}"
 

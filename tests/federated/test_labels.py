@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -76,21 +77,50 @@ def soft_cross_entropy(outputs: Any, y: Any) -> Any:
         (ONE_HOT, nn.Identity(), LOSS, {"raw": True}),
         (ONE_HOT, nn.Softmax(dim=1), "cross-entropy", {}),
         (ONE_HOT, nn.Identity(), soft_cross_entropy, {}),
+        (ONE_HOT, nn.Softmax(dim=1), None, {}),
+        (SOFT, nn.Identity(), LOSS, {"task": "classification"}),
         (SOFT, nn.Identity(), LOSS, {}),
         (SOFT, nn.LogSoftmax(dim=1), nn.KLDivLoss(reduction="batchmean"), {}),
     ],
 )
-def test_one_hot_and_soft_labels_give_one_class(labels: Any, last: Any, loss: Any, options: Any) -> None:
+def test_one_hot_and_soft_labels_are_scored_as_one_class(
+    labels: Any, last: Any, loss: Any, options: Any
+) -> None:
     model = nn.Sequential(nn.Linear(4, 3), last)
     run = train(model, (X, labels), loss=loss, scores=["f1"], quiet=True, **options)
     logits = run.model[0](X).detach()
     for predictor in (run, federated.load(run.folder, model=model)):
         assert predictor.classes == [0, 1, 2]
-        assert predictor.predict(X) == logits.argmax(dim=1).tolist()
+        if labels is SOFT and "task" not in options:
+            assert torch.allclose(torch.tensor(predictor.predict(X)), logits.softmax(dim=1))
+        else:
+            assert predictor.predict(X) == logits.argmax(dim=1).tolist()
         assert predictor.predict_proba(X) == pytest.approx(logits.softmax(dim=1).numpy(), abs=1e-6)
     tested = run.data.indices("test")
     right = f1_score(labels[tested].argmax(dim=1), logits[tested].argmax(dim=1), average="macro")
     assert run.result["test_f1"] == pytest.approx(right)
+
+
+def test_the_baseline_of_one_hot_labels_is_the_most_common_class() -> None:
+    run = train(nn.Linear(4, 3), (X, ONE_HOT), test=(X + 1, ONE_HOT), validation=0, loss=LOSS, quiet=True)
+    assert f"baseline accuracy {ONE_HOT.double().mean(dim=0).max():.3f}" in " ".join(str(run).split())
+
+
+def test_several_labels_are_scored_as_such_although_a_softmax_adds_up_to_one() -> None:
+    labels = (X[:, :3] > 0).float()
+    run = train(nn.Linear(4, 3), (X, labels), loss=LOSS, quiet=True)
+    tested = run.data.indices("test")
+    right = f1_score(labels[tested], run.predict_proba(X[tested]) > 0.5, average="macro")
+    assert run.result["test_f1"] == pytest.approx(right)
+
+
+def test_a_stored_run_that_turned_shares_into_a_class_still_does() -> None:
+    run = train(nn.Linear(4, 3), (X, SOFT), loss=LOSS, quiet=True)
+    file = run.folder / "predictor.json"
+    description = json.loads(file.read_text())
+    del description["keeps_shares"]
+    file.write_text(json.dumps(description))
+    assert federated.load(run.folder, nn.Linear(4, 3)).predict(X) == run.model(X).argmax(dim=1).tolist()
 
 
 @pytest.mark.parametrize("loss", ["mse", nn.L1Loss(), lambda outputs, y: (outputs - y).square().mean()])

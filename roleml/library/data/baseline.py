@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from roleml.library.data.data import Data
+from roleml.library.data.data import Data, not_warning
 from roleml.library.data.sources import Array
+from roleml.library.models.arrays import are_distributions, one_hot_axis_of
 
 #: A class is rare below this share of an average class: with two classes, below 20% of the samples.
 _RARE_FRACTION = 0.4
@@ -20,11 +21,12 @@ class Baseline(NamedTuple):
     scores: dict[str, float]
 
 
-def baseline_of(data: Data, part: str) -> Baseline | None:
+def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     """Score a baseline that always predicts the most common training label, or the training mean.
 
     `part` names the split to score, such as "test". Return None if that split or the training split is
-    empty, or if the task is not classification, multilabel or regression.
+    empty, or if the task is not classification, multilabel or regression. The run's `model` tells whether
+    a vector of labels stands for one class.
     """
     schema = data.schema
     y = data.targets.y
@@ -39,14 +41,35 @@ def baseline_of(data: Data, part: str) -> Baseline | None:
         return Baseline(
             f"the most common class, {schema.classes[train_counts.argmax()]!r}", {"accuracy": accuracy}
         )
+    scores = {}
+    axis = _one_hot_axis(data, model)
+    if axis is not None:
+        most_common = np.moveaxis(train, axis, 0).reshape(train.shape[axis], -1).mean(axis=1).argmax()
+        scores["accuracy"] = float(np.mean(tested.argmax(axis=axis) == most_common))
+        if schema.task == "multilabel":
+            name = schema.classes[most_common] if train.ndim == 2 else str(most_common)
+            return Baseline(f"the most common class, {name!r}", scores)
     if schema.task == "multilabel":
         accuracy = float(np.mean((tested > 0.5) == (train.mean(axis=0) > 0.5)))
         return Baseline("the most common value of each label", {"accuracy": accuracy})
     if schema.task != "regression":
         return None
     errors = (tested - train.mean(axis=0, dtype=float)).reshape(len(tested), -1)
-    scores = {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
+    scores |= {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
     return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
+
+
+def _one_hot_axis(data: Data, model: Any) -> int | None:
+    """Return the axis along which a model takes the labels of `data` for one class, or else None."""
+    labels = data.targets.y[data.indices("train")]
+    if labels.ndim < 2:
+        return None
+    if hasattr(model, "one_hot_axis"):
+        return one_hot_axis_of(model, None)
+    if not hasattr(model, "scores") or not are_distributions(labels):
+        return None
+    with not_warning(data.warnings):
+        return one_hot_axis_of(model, model.scores(data.sample(data.options.batch_size)[0]))
 
 
 def rare_classes(data: Data) -> dict[str, float]:

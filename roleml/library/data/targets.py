@@ -13,6 +13,7 @@ from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.library.data.strings import name_of, normalise_typography, some
 from roleml.library.floors import floors, record_rare_rows, warn_owner
+from roleml.library.models.arrays import are_distributions
 from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
@@ -105,6 +106,9 @@ class Targets:
         encode = {"regression": self._encode_regression, "multilabel": self._encode_multilabel}.get(
             self.task, self._encode_classes
         )
+        if self.task == "classification" and _are_soft(labels[self.usable]):
+            self.notes.append("the labels are shares, and the largest of each sample is its class")
+            labels = np.eye(labels.shape[1])[labels.argmax(axis=1)]
         if len(source.target) > 1 and self.task == "multilabel":
             self.classes = source.target
         elif len(source.target) > 1 and self.task == "classification" and _is_one_hot(labels[self.usable]):
@@ -474,6 +478,12 @@ def _are_lists(names: set[str]) -> bool:
 def _is_one_hot(labels: Array) -> bool:
     """Return True if the labels are a matrix of 0 and 1 with exactly one 1 in each row."""
     return bool(labels.ndim == 2 and np.isin(labels, (0, 1)).all() and (labels.sum(axis=1) == 1).all())
+
+
+def _are_soft(labels: Array) -> bool:
+    """Return True if each row of the labels has shares that add up to 1, and not only 0 and 1."""
+    is_matrix = labels.ndim == 2 and labels.dtype.kind == "f"
+    return is_matrix and are_distributions(labels) and not _is_one_hot(labels)
 
 
 def _has_label(labels: Array) -> Array:

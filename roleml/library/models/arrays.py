@@ -131,3 +131,17 @@ def are_distributions(labels: Any) -> bool:
         return False
     # the tolerance admits probabilities that were rounded to two digits
     return bool((labels >= 0).all() and np.allclose(labels.sum(axis=1), 1, rtol=0, atol=0.03))
+
+
+def one_hot_axis_of(model: Any, scores: Any) -> int | None:
+    """Return the axis along which a model's labels are one-hot or soft, or None if each stands for itself.
+
+    The model declares it as `one_hot_axis`. For a class that does not, the `scores` of a batch decide.
+    """
+    if hasattr(model, "one_hot_axis"):
+        declared: int | None = model.one_hot_axis
+        return declared
+    scores = as_array(scores)
+    if are_distributions(scores) and np.allclose(scores.sum(axis=1), 1, rtol=0, atol=1e-6):  # as with 32 bits
+        return 1
+    return None

@@ -104,7 +104,11 @@ class Predictable(Protocol):
 
 @runtime_checkable
 class Scoring(Protocol):
-    """A model that returns class probabilities, or the predicted values of a regression."""
+    """A model that returns class probabilities, or the predicted values of a regression.
+
+    If its labels are vectors, it should declare `one_hot_axis`: 1 if each vector stands for one class, and
+    None if a sample may have several labels. Otherwise, probabilities that add up to 1 mean one class.
+    """
 
     def scores(self, x: Any, /) -> Any:
         """Return the probability of each class or label for a batch, or the numbers of a regression."""

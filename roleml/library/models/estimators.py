@@ -95,6 +95,8 @@ def _partial_fit(estimator: Any, *args: Any, **options: Any) -> Any:
 class EstimatorModel:
     """A model that calls `partial_fit` of an estimator for each batch, or else `fit` with `warm_start`."""
 
+    one_hot_axis = None
+
     def __init__(
         self,
         estimator: Any,

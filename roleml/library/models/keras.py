@@ -188,6 +188,11 @@ class KerasModel:
         """True if each label is a vector that stands for one class (one-hot or soft), not for several."""
         return self._task != "classification" and self._loss_name.startswith("categorical")
 
+    @property
+    def one_hot_axis(self) -> int | None:
+        """-1 if the labels are one-hot or soft, since Keras has the classes last, and else None."""
+        return -1 if self.predicts_one_class else None
+
     def describe_training(self) -> str:
         """Return a phrase for a run's summary, with the backend, the optimiser and the loss."""
         import keras
@@ -286,9 +291,9 @@ class KerasModel:
         for x, y in data:
             labels = as_array(y)
             if self.predicts_one_class:
-                labels = labels.argmax(axis=1)
+                labels = labels.argmax(axis=-1)
             labels = labels.ravel()
-            correct += int((self.scores(x).argmax(axis=1).ravel() == labels).sum())
+            correct += int((self.scores(x).argmax(axis=self.one_hot_axis or 1).ravel() == labels).sum())
             counted += int(((labels >= 0) & (labels < max(self._width, 2))).sum())  # others are ignored
         return correct / max(counted, 1)
 

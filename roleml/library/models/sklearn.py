@@ -46,6 +46,7 @@ class MLPClassifierModel:
     test_metrics: ClassVar[tuple[str, ...]] = ("accuracy", "loss")
     """The names of the metrics that `test` returns. `roleml check` reads them."""
 
+    one_hot_axis: int | None = None
     takes_task: ClassVar[bool] = True
     """True for a class that gets the arguments `task` and `scale` from a run's `federated` section."""
 

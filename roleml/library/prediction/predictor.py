@@ -36,9 +36,13 @@ class Predictor:
     """The model of a run, with the preparation of its data. Trees prepare their rows themselves.
 
     A `partial` model, as that of FedBN, does not predict: only the clients have trained some of its layers.
+    A model of soft labels predicts such shares, or without `keeps_shares` the largest one's class.
     """
 
-    def __init__(self, model: Any, preparation: Preparation | None, *, partial: bool = False) -> None:
+    def __init__(
+        self, model: Any, preparation: Preparation | None, *, partial: bool = False, keeps_shares: bool = True
+    ) -> None:
+        self._keeps_shares = keeps_shares
         self._model, self.preparation, self._partial = model, preparation, partial
 
     @cached_property
@@ -183,7 +187,10 @@ class Predictor:
     def decide(self, scores: Array) -> list[Any]:
         """Return the predictions for the result of `scores`."""
         labels = np.array(self.classes)
-        if not len(labels):
+        has_learnt_numbers = self.preparation is not None and not self.preparation.schema.classes
+        if not len(labels) or (
+            has_learnt_numbers and self._keeps_shares and not isinstance(self._model, Forest)
+        ):
             return [(row.item() if row.size == 1 else row.tolist()) for row in scores]
         is_multilabel = self.preparation is not None and self.preparation.schema.task == "multilabel"
         if is_multilabel and not self._predicts_one_class:

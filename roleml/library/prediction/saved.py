@@ -113,6 +113,8 @@ def predictor_description(
         given, schema, of_files = vars(preparation.options), preparation.schema, preparation.of_files
     else:
         return None
+    if not schema.classes:
+        found["keeps_shares"] = True
     return {**found, "options": stored_data_options(given), "schema": schema.to_dict(), "of_files": of_files}
 
 
@@ -238,7 +240,8 @@ def predictor_of(
             "with the run's weights, this model has other outputs than the trained one; pass the model with "
             "the layers, steps and arguments that it had in the training"
         )
-    return Predictor(found, preparation, partial=bool(description.get("partial")))
+    keeps_shares = bool(description.get("keeps_shares"))  # runs of earlier releases predict as they did
+    return Predictor(found, preparation, partial=bool(description.get("partial")), keeps_shares=keeps_shares)
 
 
 def forest_in(file: Path, options: Mapping[str, Any], styles: Mapping[str, Any] | None = None) -> Forest:

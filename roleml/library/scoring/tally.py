@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from roleml.library.models.arrays import as_array
+from roleml.library.models.arrays import as_array, one_hot_axis_of
 from roleml.library.models.bases import Scoring
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
@@ -62,7 +62,7 @@ class Tally:
             raise option_error(
                 "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
             )
-        of_classes = partial(self._count_classification, ignored=getattr(model, "ignore_index", None))
+        of_classes = partial(self._count_classification, model)
         if set(self._names) <= set(OF_NUMBERS):
             add = self._count_regression
         else:
@@ -123,8 +123,9 @@ class Tally:
         for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
             self._tables["sums"][key] += value
 
-    def _count_classification(self, chances: Array, y: Array, ignored: int | None = None) -> None:
-        """Count a batch's predicted probabilities against its labels `y`, except for the label `ignored`."""
+    def _count_classification(self, model: Any, chances: Array, y: Array) -> None:
+        """Count a model's probabilities for a batch against the labels `y`, except for its `ignore_index`."""
+        ignored = getattr(model, "ignore_index", None)
         if (chances < 0).any() or (chances > 1).any():
             raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts numbers")
         if chances.size == len(y):
@@ -132,12 +133,10 @@ class Tally:
         # a mask may lack its one channel
         if y.size == chances.size:
             y = y.reshape(chances.shape)
-        if (
-            y.shape == chances.shape
-            and y.shape[1] > 1
-            and np.allclose(chances.sum(axis=1), 1, rtol=0, atol=1e-9)
-        ):
-            y = y.argmax(axis=1)  # one class, as a probability for each
+            axis = one_hot_axis_of(model, chances)
+            if axis is not None:
+                y = y.argmax(axis=axis)
+                chances = np.moveaxis(chances, axis, 1)
         size = chances.shape[1]
         several = y.shape == chances.shape
         chances = np.nan_to_num(np.moveaxis(chances, 1, -1).reshape(-1, size))

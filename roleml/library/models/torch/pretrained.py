@@ -57,6 +57,7 @@ class PretrainedModel(SimpleTorchModel):
     """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`."""
 
     applies_lr = trains_as_usual = True
+    one_hot_axis = None
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,

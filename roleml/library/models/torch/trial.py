@@ -224,7 +224,7 @@ def _add_activation(
     is_cross_entropy = type(criterion) in (nn.CrossEntropyLoss, CrossEntropyOfProbabilities)
     predicts_shares = task == "regression" and last == "Softmax" and not is_cross_entropy
     has_distributions = match == "each" and not predicts_shares and are_distributions(y)
-    if task != "classification" and settings.loss and has_distributions:
+    if task != "classification" and (settings.loss or last == "Softmax") and has_distributions:
         if last == "Softmax":
             findings.pop("link", None)
         elif last == "LogSoftmax" or _applies_softmax(criterion, outputs, targets):

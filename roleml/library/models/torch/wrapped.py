@@ -181,6 +181,15 @@ class ModuleModel(SimpleTorchXYModel):
         """
         return bool(self.__found.get("one_class"))
 
+    @property
+    def one_hot_axis(self) -> int | None:
+        """1 if the scores compare the most likely class with that of a vector of labels, and else None."""
+        has_softmax = self._last == "Softmax" or self.__found.get("link") == "softmax"
+        has_several_labels = self._task == "multilabel" and self.__found.get("flat")
+        if self.predicts_one_class or (has_softmax and not has_several_labels):
+            return 1
+        return None
+
     def saved_parts(self) -> Mapping[str, Any]:
         """Return the attributes that a checkpoint stores besides the module and the optimiser, by name."""
         parts = super().saved_parts()
