@@ -68,6 +68,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
     from roleml.experiments.short_form.expansion import compile_plan, planning
     from roleml.experiments.short_form.frameworks import framework_warnings
+    from roleml.experiments.short_form.input_scaling import double_scaling_warnings, standardised_columns
     from roleml.experiments.short_form.stack import check_stack
     from roleml.experiments.short_form.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
@@ -101,6 +102,10 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             warnings = [*warnings, *label_warnings(plan, description, model)]
             warnings += loss_warnings(plan, description, model)
             warnings += framework_warnings(plan, model, sample)
+            if sample is not None:
+                warnings += double_scaling_warnings(
+                    standardised_columns(sample.schema, sample.options.normalize), model
+                )
             description = replace(description, notes=_with_data_notes(description.notes, sample, model))
     experiment = experiment.as_validated(description).with_notes(("warning", text) for text in warnings)
     return Validated(experiment, plan, model, partial, check_warnings, warnings)
@@ -127,6 +132,8 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     from roleml.experiments.checks.trial import try_model_on_cpu
     from roleml.experiments.short_form.expansion import planning
     from roleml.experiments.short_form.frameworks import framework_warnings
+    from roleml.experiments.short_form.input_scaling import double_scaling_warnings, standardised_columns
+    from roleml.library.data.schema import Schema
 
     short = experiment.short
     description = experiment.description
@@ -146,7 +153,12 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
     if short is not None:
         with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
             model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
-            for text in framework_warnings(plan, model, sample):
+            warnings = list(framework_warnings(plan, model, sample))
+            reading = description.data or {}
+            if reading.get("schema"):
+                columns = standardised_columns(Schema.of(reading["schema"]), reading.get("normalize"))
+                warnings += double_scaling_warnings(columns, model)
+            for text in warnings:
                 logger.warning("%s", text)
     _log_leaks(sample)
     return experiment.as_validated()

@@ -21,6 +21,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome, logged_rows
 from roleml.experiments.short_form.architecture import clients_of
 from roleml.experiments.short_form.description import ModelDescription
+from roleml.experiments.short_form.input_scaling import STANDARDISED, standardised_columns
 from roleml.experiments.short_form.methods import takes_optimizer
 from roleml.experiments.short_form.models import trial_findings
 from roleml.experiments.short_form.schedules import describe_schedule
@@ -158,7 +159,15 @@ class Overview:
         scales = getattr(self.model, "scales_target", None)
         if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
             return
-        if self.plan.is_raw or self._model.element.get("class") == LIGHTNING:
+        if self._model.element.get("class") in (LIGHTNING, KERAS):
+            if scales:
+                yield (
+                    "note",
+                    "the model learns standardised numbers, so the metrics of its training are in that unit, "
+                    "unlike its tests and predictions; else write 'scale_target: false'",
+                )
+            return
+        if self.plan.is_raw:
             return
         arguments = self._model.element.get("constructor_args", {})
         if scales and self.plan.earlier is None:
@@ -197,6 +206,8 @@ class Overview:
             yield options.script, "runs in a process for each client"
         if options.model:
             yield _display_name(options.model), ", ".join(self._model_facts())
+            if plan.data is not None and standardised_columns(plan.schema, plan.data.options.normalize):
+                yield "note", STANDARDISED
             yield from self._inferred_argument_notes()
             yield from self._model_output_notes()
         line = self._describe_architecture()

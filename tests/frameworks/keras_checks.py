@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from sklearn.metrics import f1_score
 
 from roleml import federated
 from roleml.hub.at_user.object_source import source_of_objects
@@ -140,12 +141,108 @@ def test_the_model_learns(options: dict[str, Any]) -> None:
     assert accuracy_with(build, options) > 0.6
 
 
-@pytest.mark.parametrize(
-    "options", [{"algorithm": "fedprox"}, {"algorithm": "scaffold"}, {"of": "records", "epsilon": 8}]
-)
-def test_methods_with_hooks_are_refused(options: dict[str, Any]) -> None:
+def test_privacy_of_records_is_refused() -> None:
     with pytest.raises(ValueError, match="needs torch's hooks"):
-        train_in_order(build, **options)
+        train_in_order(build, of="records", epsilon=8)
+
+
+def dense(outputs: int, activation: str | None = None, **settings: Any) -> Any:
+    """Return one layer for the samples of `points`. With `settings`, it is compiled."""
+    layer = keras.layers.Dense(outputs, activation, kernel_initializer="zeros")
+    model = keras.Sequential([keras.Input((4,)), layer])
+    if settings:
+        model.compile(**{"optimizer": keras.optimizers.SGD(0.05), **settings})
+    return model
+
+
+@pytest.mark.parametrize("algorithm", ["fedprox", "scaffold"])
+def test_an_algorithm_with_hooks_needs_torch_and_warns(algorithm: str, caplog: Any) -> None:
+    if keras.backend.backend() != "torch":
+        with pytest.raises(ValueError, match="needs torch's hooks"):
+            train_in_order(dense(3), algorithm=algorithm)
+        return
+    run = train_in_order(dense(3), algorithm=algorithm, lr=0.5)
+    x, y = points(100)
+    assert (run.predict(x) == y).mean() > 0.7
+    assert f"because of the algorithm {algorithm}" in caplog.text
+
+
+@pytest.mark.parametrize("loss", ["categorical_crossentropy", "kl_divergence"])
+def test_one_hot_labels_are_scored_as_classes(loss: str) -> None:
+    x, y = points(50)
+    data = x, np.eye(3)[y]
+    model = dense(3, "softmax", loss=loss)
+    run = train_in_order(model, [data], test=data, rounds=1)
+    predicted = run.predict_proba(x).argmax(axis=1).tolist()
+    assert run.predict(x) == federated.load(run.folder, model).predict(x) == predicted
+    assert run.result["clients.test_f1"] == pytest.approx(f1_score(y, predicted, average="macro"))
+    assert f"baseline accuracy {np.bincount(y).max() / 50:.3f}" in " ".join(str(run).split())
+
+
+def test_soft_labels_are_not_taken_for_one_hot_ones() -> None:
+    x, y = points(16)
+    run = train_in_order(
+        dense(3, "softmax", loss="categorical_crossentropy"), [(x, 0.1 + 0.7 * np.eye(3)[y])]
+    )
+    np.testing.assert_allclose(run.predict(x), run.model.predict_on_batch(x), atol=1e-6)
+
+
+def test_all_clients_have_the_same_metric_names() -> None:
+    def with_metrics() -> Any:
+        metrics = [keras.metrics.AUC(), keras.metrics.AUC(curve="PR"), keras.metrics.Recall(name="recall_50")]
+        return dense(1, "sigmoid", loss="binary_crossentropy", metrics=metrics)
+
+    x, y = points(120)
+    options = {"clients": 3, "rounds": 1, "lr": 0.1, "quiet": True}
+    result = federated.train(with_metrics, (x, (y == 0).astype(int)), **options).result
+    counts = {name: count for name, count in result.items() if name.endswith(".count") and "test_" in name}
+    names = ("loss", "accuracy", "auc", "auc_1", "recall_50")
+    assert counts == {f"clients.test_{name}.count": 3 for name in names}
+
+
+@pytest.mark.parametrize(("settings", "options"), [({}, {}), ({"loss": "mse"}, {"optimizer": "sgd"})])
+def test_a_standardised_target_is_learnt_as_by_its_own_fit(settings: Any, options: Any) -> None:
+    x = CLIENTS[0][0]
+    y = [500, -3] + [100, 0.1] * x[:, :2]
+    model = dense(2, **settings)
+    run = train_in_order(model, [(x, y)], test=(x, y), rounds=2, **options)
+    alone = fit(dense(2, loss="mse"), (x, (y - y.mean(0)) / y.std(0)), 2)
+    right = alone.predict_on_batch(x) * y.std(0) + y.mean(0)
+    for found in (
+        run.predict(x),
+        run.model.predict_on_batch(x),
+        federated.load(run.folder, model).predict(x),
+    ):
+        np.testing.assert_allclose(found, right, rtol=1e-4)
+    assert run.result["clients.test_loss"] == pytest.approx(np.mean((right - y) ** 2), rel=1e-3)
+    first = train_in_order(model, [(x, y)], rounds=1, **options)
+    for given, start in ((first.model, None), (model, first)):
+        continued = train_in_order(given, [(x, y)], rounds=1, start_from=start, **options)
+        np.testing.assert_allclose(continued.predict(x), right, rtol=1e-4)
+
+
+@pytest.mark.parametrize(("activation", "loss"), [(None, "msle"), ("softplus", "mse")])
+def test_a_model_that_needs_real_numbers_gets_no_standardised_target(activation: Any, loss: str) -> None:
+    x = CLIENTS[0][0]
+    data = x, 5 + x[:, 0]
+    model = dense(1, activation, loss=loss)
+    model.layers[0].bias.assign([0.1])
+    run = train_in_order(model, [data], rounds=1, optimizer="sgd", lr=0.05)
+    assert_same(run.model, fit(model, data))
+
+
+def test_a_table_that_is_standardised_twice_gets_a_warning(caplog: Any) -> None:
+    x, y = points(24)
+    x = 60 + 10 * x
+    rows = [
+        dict(zip("abcd", row.tolist(), strict=True), label=label) for row, label in zip(x, y, strict=True)
+    ]
+    scaling = keras.layers.Normalization()
+    scaling.adapt(x)
+    model = keras.Sequential([keras.Input((4,)), scaling, keras.layers.Dense(3)])
+    for normalize in (False, None):
+        train_in_order(model, rows, clients=1, rounds=1, normalize=normalize)
+        assert ("standardises them again" in caplog.text) == (normalize is None)
 
 
 def test_too_few_outputs_are_refused() -> None:

@@ -9,6 +9,7 @@ import lightning
 import numpy as np
 import pytest
 import torch
+from sklearn.metrics import f1_score
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
@@ -237,3 +238,74 @@ def test_an_unused_predict_step_has_a_warning(caplog: pytest.LogCaptureFixture) 
 
     train_in_order(Predicting, CLIENTS[:1], rounds=1)
     assert "for its predict_step" in caplog.text
+
+
+class WithLoss(lightning.LightningModule):
+    """One layer, whose steps bypass `forward`."""
+
+    def __init__(self, outputs: int, loss: Any) -> None:
+        super().__init__()
+        self.net = torch.nn.Linear(4, outputs)
+        self.loss = loss
+        for weight in self.parameters():
+            torch.nn.init.zeros_(weight)
+
+    def forward(self, x: Any) -> Any:
+        return self.net(x).squeeze(1)
+
+    def training_step(self, batch: Any, _: int) -> Any:
+        return self.loss(self.net(batch[0]).squeeze(1), batch[1])
+
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log("val_error", (self(batch[0]) - batch[1]).abs().mean())
+
+    def configure_optimizers(self) -> Any:
+        return torch.optim.SGD(self.parameters(), 0.05)
+
+
+def test_with_another_optimiser_a_module_learns_a_standardised_target() -> None:
+    x = CLIENTS[0][0]
+    y = 500 + 100 * x[:, 0]
+    module = WithLoss(1, torch.nn.MSELoss())
+    options = {"test": (x, y), "optimizer": "sgd", "checkpoint": "state"}
+    first = train_in_order(module, [(x, y)], rounds=1, **options)
+    started = train_in_order(module, [(x, y)], rounds=1, start_from=first)
+    run = train_in_order(module, [(x, y)], rounds=2, resume=True, **options)
+    alone = fit(WithLoss(1, torch.nn.MSELoss()), (x, (y - y.mean()) / y.std()), 2)
+    right = alone(torch.tensor(x)).detach().numpy() * y.std() + y.mean()
+    for predictor in (run, started, federated.load(run.folder, module)):
+        assert isinstance(predictor.model, WithLoss)
+        np.testing.assert_allclose(predictor.model(torch.tensor(x)).detach(), right, rtol=1e-4)
+        np.testing.assert_allclose(predictor.predict(x), right, rtol=1e-4)
+    assert run.result["clients.test_loss"] == pytest.approx(np.mean((right - y) ** 2), rel=1e-3)
+    assert run.result["clients.test_error"] == pytest.approx(np.mean(abs(right - y)), rel=1e-3)
+
+
+@pytest.mark.parametrize(("loss", "optimizer"), [(torch.nn.PoissonNLLLoss, "sgd"), (torch.nn.MSELoss, None)])
+def test_a_module_that_needs_real_numbers_gets_no_standardised_target(loss: Any, optimizer: Any) -> None:
+    x = CLIENTS[0][0]
+    data = x, 5 + x[:, 0]
+    run = train_in_order(WithLoss(1, loss()), [data], rounds=1, optimizer=optimizer)
+    assert_same(run.model, fit(WithLoss(1, loss()), data, 1))
+
+
+def test_a_run_that_began_without_a_standardised_target_continues_so() -> None:
+    x = CLIENTS[0][0]
+    data = x, 5 + x[:, 0]
+    module = WithLoss(1, torch.nn.MSELoss())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("roleml.experiments.short_form.models.framework_scale", lambda *_: {})
+        train_in_order(module, [data], rounds=1, optimizer="sgd", checkpoint="state")
+    run = train_in_order(module, [data], rounds=2, optimizer="sgd", checkpoint="state", resume=True)
+    assert_same(run.model, fit(module, data, 2))
+
+
+def test_one_hot_labels_with_a_cross_entropy_are_scored_as_classes() -> None:
+    x, y = points(50)
+    data = x, np.eye(3)[y]
+    module = WithLoss(3, torch.nn.CrossEntropyLoss())
+    run = train_in_order(module, [data], test=data, rounds=1)
+    predicted = run.model(torch.tensor(x)).argmax(dim=1).tolist()
+    assert run.predict(x) == federated.load(run.folder, module).predict(x) == predicted
+    assert run.result["clients.test_f1"] == pytest.approx(f1_score(y, predicted, average="macro"))
+    assert run.result["clients.test_accuracy"] == pytest.approx(np.mean(y == predicted))

@@ -37,6 +37,8 @@ logger = logging.getLogger("roleml.simulation")
 DECISIONS = "decisions.json"
 FORMAT = 1
 
+#: the arguments of a model that choose a rule. A run that has begun without one continues without it.
+_RULE_ARGUMENTS = ("one_class", "consensus")
 #: the arguments of a model that are guesses
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest
@@ -251,6 +253,7 @@ def _guessed_model_arguments(description: Description) -> dict[str, Any]:
         return {}
     arguments = description.model.element.get("constructor_args") or {}
     guessed = {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
+    guessed |= {name: plain(arguments[name]) for name in _RULE_ARGUMENTS if name in arguments}
     wrapper = description.model.element.get("class")
     if wrapper in (LIGHTNING, KERAS):
         guessed |= {"framework": wrapper, "max_epochs": arguments.get("max_epochs")}

@@ -11,12 +11,20 @@ from typing import Any
 
 from roleml.experiments.short_form.methods import method_of, takes_optimizer
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.target_scaling import Scale, choose_output_scale, may_guess_from_outputs
+from roleml.experiments.short_form.unit_guesses import (
+    predicts_unscaled_target,
+    scales_own_outputs,
+    takes_standardised_targets,
+)
 from roleml.library.algorithms import make_algorithm
 from roleml.library.data.data import Data, not_warning
-from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.arrays import are_distributions
+from roleml.library.models.elements import build_model, is_instance_by_name
 from roleml.library.models.files import model_file
-from roleml.library.models.frameworks import is_keras_model, lightning_package_of, overrides_hook
+from roleml.library.models.frameworks import LIGHTNING, is_keras_model, lightning_package_of, overrides_hook
 from roleml.library.models.keras import KerasModel, layers_of
+from roleml.library.models.keras_outputs import split_scale
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -49,11 +57,80 @@ def check_keras_options(plan: Plan) -> None:
     if algorithm:
         raise option_error(
             "algorithm",
-            f"is {algorithm}, which needs torch's hooks, and a Keras model has none; use fedavg or fedadam",
+            f"is {algorithm}, which needs torch's hooks, and a Keras model has none; use fedavg or fedadam, "
+            "or the torch backend",
         )
     obstacle = _obstacle_to_keras(plan)
     if obstacle:
         raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
+
+
+def keras_label_arguments(plan: Plan, config: dict[str, Any]) -> dict[str, bool]:
+    """Return the argument `one_class` for a Keras model whose vectors of labels may be one-hot, or `{}`."""
+    stored = plan.decisions.model_arguments
+    if stored:
+        return {name: stored[name] for name in stored.keys() & {"one_class"}}
+    if plan.schema.task == "classification" or plan.schema.outputs < 2:
+        return {}
+    model = build_model(config)
+    if plan.schema.task == "regression":  # soft labels, whose classes only matter for scores such as f1
+        return {"one_class": True} if model.predicts_one_class and plan.options.scores else {}
+    if not model.predicts_one_class and (plan.options.task or not model.ends_with_softmax):
+        return {}
+    if plan.data is None:
+        return {"one_class": True}
+    labels = plan.data.targets.y[plan.data.indices("train")]
+    return {"one_class": are_distributions(labels.reshape(-1, labels.shape[-1]))}
+
+
+def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[str, Scale]:
+    """Return the argument `scale` if a model of Lightning or Keras learns a standardised target, or `{}`.
+
+    A model with its own loss and its own optimiser trains as it would without RoleML. `config` is the
+    configuration without a scale, and `example` an instance of the user's model.
+
+    Raises:
+        ValueError: the model has learnt standardised numbers, and cannot go on with them.
+    """
+    if plan.schema.task != "regression":
+        return {}
+    is_lightning = config["class"] == LIGHTNING
+    scale = choose_output_scale(plan, is_torch_module=is_lightning)
+    own_scale = None if is_lightning else split_scale(example)[1]  # the result of an earlier run has one
+    if own_scale is not None:
+        plan.refuse({"fit", "scale_target"}, "on a Keras model that has learnt standardised numbers")
+        scale = own_scale
+    if scale is None:
+        return {}
+    is_guess = own_scale is None and may_guess_from_outputs(plan)
+    has_images = plan.data is not None and plan.data.targets.y.ndim > 2
+    if is_guess and (has_images or _has_own_loss_and_optimizer(plan, example)):
+        return {}
+    tried = config
+    if is_lightning:
+        tried = {**config, "constructor_args": {**config["constructor_args"], "scale": scale}}
+    if not takes_standardised_targets(plan, tried):
+        if is_guess:
+            return {}
+        raise option_error(
+            "model",
+            "has learnt standardised numbers, which its present loss cannot take; train the first model with "
+            "'scale_target: false'",
+        )
+    if is_guess and predicts_unscaled_target(plan, config):
+        return {}
+    if is_guess and is_lightning and scales_own_outputs(plan, build_model(config)):
+        return {}
+    return {"scale": scale}
+
+
+def _has_own_loss_and_optimizer(plan: Plan, model: Any) -> bool:
+    """Tell whether a model of Lightning or Keras brings both, and no option replaces one of them."""
+    if plan.given.keys() & {"loss", "optimizer"}:
+        return False
+    if is_keras_model(model):
+        return getattr(model, "optimizer", None) is not None
+    return overrides_hook(model, "configure_optimizers")
 
 
 def framework_warnings(plan: Plan, model: Any, data: Data | None) -> Iterator[str]:
@@ -134,7 +211,8 @@ def _obstacle_to_keras(plan: Plan) -> str | None:
         return "a 'loss' or 'optimizer' that is not of Keras"
     if options.start_from and model_file(plan.located(options.start_from)).suffix == ".safetensors":
         return "the torch weights of 'start_from'"
-    return _common_obstacle(plan)
+    algorithm = _algorithm_with_hooks(plan)
+    return _common_obstacle(plan) or (f"the algorithm {algorithm}" if algorithm else None)
 
 
 def _common_obstacle(plan: Plan) -> str | None:
@@ -145,7 +223,7 @@ def _common_obstacle(plan: Plan) -> str | None:
         return "'script'"
     if plan.options.scale_target:
         return "'scale_target'"
-    if plan.earlier is not None and plan.earlier.scale:
+    if plan.earlier is not None and plan.earlier.scale and not plan.earlier.used_framework:
         return "the standardised target of 'start_from'"
     return None
 

@@ -17,6 +17,8 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.experiments.short_form.frameworks import (
     check_keras_options,
+    framework_scale,
+    keras_label_arguments,
     trains_with_keras,
     trains_with_lightning,
 )
@@ -39,7 +41,7 @@ from roleml.library.models.frameworks import (
     is_of_unsupported_framework,
 )
 from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.keras_copies import Blueprint
+from roleml.library.models.keras_copies import Blueprint, numbered_metrics
 from roleml.library.models.name_advice import model_name_advice
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
@@ -190,7 +192,15 @@ def _keras_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
         second = build_model({"class": factory, "constructor_args": factory_args})
         if second is example or set(map(id, second.weights)) & set(map(id, example.weights)):
             arguments["copies"] = True
-    return {"class": KERAS, "constructor_args": arguments | _task_arguments(plan) | _training_arguments(plan)}
+        else:  # Keras never gives a number twice
+            names = [{metric.name for metric in numbered_metrics(model)} for model in (example, second)]
+            if names[0] & names[1]:
+                arguments["metric_names"] = sorted(names[0] & names[1])
+    arguments |= _task_arguments(plan) | _training_arguments(plan)
+    config = {"class": KERAS, "constructor_args": arguments}
+    arguments |= keras_label_arguments(plan, config)
+    arguments |= framework_scale(plan, config, example)
+    return config
 
 
 def _lightning_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
@@ -203,6 +213,7 @@ def _lightning_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
         changing = stored.get("changing", _rehearse_training(plan, config, example))
         if changing:
             config["constructor_args"]["changing"] = changing
+        config["constructor_args"] |= framework_scale(plan, config, example)
     return config
 
 
@@ -366,14 +377,19 @@ def _try_module(plan: Plan, data: Data, wrapper: str, arguments: Config) -> tupl
         try:
             sample = data.sample(size)
             model = build_model({"class": wrapper, "constructor_args": {**arguments, "sample": sample}})
-            if wrapper == LIGHTNING:
-                model.try_steps(sample)
+            has_cross_entropy = wrapper == LIGHTNING and model.try_steps(sample)
+            findings = dict(model.findings or {})
+            if has_cross_entropy and are_distributions(data.targets.y[data.indices("train")]):
+                with_loss = {**arguments, "sample": sample, "loss": "cross-entropy"}
+                with_softmax = build_model({"class": wrapper, "constructor_args": with_loss})
+                if with_softmax.predicts_one_class:
+                    findings = {**with_softmax.findings, "loss": "cross-entropy"}
         except (TypeError, ValueError) as error:
             failure = failure or error
             if isinstance(error, SwappedDimensionsError):
                 break
         else:
-            return _verify_one_class_finding(data, dict(model.findings or {})), model.module
+            return _verify_one_class_finding(data, findings), model.module
     assert failure is not None
     if not (plan.options.fit or plan.options.script):
         raise failure

@@ -18,6 +18,7 @@ from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.survey import Style
+from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
 
@@ -37,6 +38,8 @@ class EarlierModel:
         self.schema = Schema.of(description["schema"])
         self.scale: Any = description["model"]["arguments"].get("scale")
         """The means and deviations by which its outputs are converted to the target's unit, or None."""
+        self.used_framework = description["model"]["class"] in (KERAS, LIGHTNING)
+        """True if the own loop of Keras or Lightning has trained the model."""
         self.warnings: list[str] = []
         """The differences between model and data that `read_options` has found, and cannot avoid."""
         self._matcher = SchemaMatcher(self.schema, self.warnings.append)

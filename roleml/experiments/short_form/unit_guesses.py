@@ -19,6 +19,7 @@ from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array
 from roleml.library.models.arrays import as_array
 from roleml.library.models.elements import build_model
+from roleml.library.models.fields import NamedPair
 
 #: the number of batches on which a module is tried
 _BATCHES = 8
@@ -71,6 +72,24 @@ def scales_own_outputs(plan: Plan, model: Any) -> bool:
     if unit is None or unit.offsets.shape != y.shape or y.shape[1] != len(plan.schema.target_mean):
         return False
     return _is_conversion_to_target(unit.offsets, unit.factor, _RegressionLabels(plan.schema, y))
+
+
+def takes_standardised_targets(plan: Plan, model_config: dict[str, Any]) -> bool:
+    """Try on one batch whether a model of Lightning or Keras, with its own loss, can learn such targets."""
+    sample = None
+    if plan.data is None:
+        (x,), y = _random_batches(plan)
+        if y.shape[1] == 1:
+            y = y.ravel()
+    else:
+        sample = plan.data.sample(plan.data.options.batch_size)
+        x, y = sample
+    mean, deviation = map(np.array, target_mean_and_deviation(plan.schema))
+    standardised = ((y - mean) / deviation).astype(np.float32)
+    batch: Any = x, standardised
+    if isinstance(sample, NamedPair):
+        batch = NamedPair.of(batch, sample.names)
+    return bool(build_model(model_config).takes_standardised_targets(batch))
 
 
 def _is_conversion_to_target(offsets: Array, factor: float, target: _RegressionLabels) -> bool:

@@ -30,6 +30,11 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
         "Lightning": any(value_at(model, "class") == LIGHTNING for model in models),
         "Keras": any(value_at(model, "class") == KERAS for model in models),
+        "standardised targets": _has_argument(models, (KERAS, LIGHTNING), "scale"),
+        "one-hot scores": _has_argument(models, (KERAS,), "one_class")
+        or any(map(_has_softmax_for_labels, modules)),
+        "numbered metrics": _has_argument(models, (KERAS,), "metric_names"),
+        "linear models": _has_argument(models, ("estimator",), "consensus"),
         "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
     }
     features = [feature for feature, needed in is_needed.items() if needed]
@@ -45,6 +50,19 @@ def roles_in(config: Mapping[str, Any]) -> list[Any]:
     """Return the configurations of the roles of all actors in a run."""
     actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
     return [role for roles in actors for role in roles.values()]
+
+
+def _has_argument(models: list[Any], classes: tuple[str, ...], name: str) -> bool:
+    """Return True if the configuration of a model of one of these classes sets an argument."""
+    chosen = [model for model in models if value_at(model, "class") in classes]
+    return any(value_at(model, "constructor_args", name) is not None for model in chosen)
+
+
+def _has_softmax_for_labels(module: Any) -> bool:
+    """Return True for a softmax over several labels of a sample, which earlier sites score as one class."""
+    trial = value_at(module, "constructor_args", "trial") or {}
+    is_multilabel = value_at(module, "constructor_args", "task") == "multilabel"
+    return is_multilabel and trial.get("link") == "softmax" and not trial.get("one_class")
 
 
 def _has_schedules(options: Mapping[str, Any]) -> bool:

@@ -19,7 +19,19 @@ from roleml.library.models.arrays import are_distributions, as_array, as_metrics
 from roleml.library.models.bases import Kind
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
-from roleml.library.models.keras_copies import assign, copy_model, custom_objects_of, values_of
+from roleml.library.models.keras_copies import (
+    assign,
+    compile_settings_of,
+    copy_model,
+    renumber_metrics,
+    values_of,
+)
+from roleml.library.models.keras_outputs import (
+    ends_with_linear_layer,
+    last_activation,
+    split_scale,
+    with_real_outputs,
+)
 from roleml.library.models.optimizers import warn_of_high_rate
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -37,6 +49,8 @@ class KerasModel:
     third layer that has weights.
     """
 
+    has_scores = True
+
     def __init__(
         self,
         module: Any,
@@ -53,6 +67,9 @@ class KerasModel:
         evaluate: Any = None,
         device: str | None = None,
         copies: bool = False,
+        scale: Sequence[Sequence[float]] | None = None,
+        one_class: bool | None = None,
+        metric_names: Sequence[str] = (),
     ) -> None:
         """Build or copy the user's model. If it is not compiled, it gets SGD and the loss of the task.
 
@@ -69,11 +86,16 @@ class KerasModel:
             evaluate: a function that gets the model and the batches, and tests; see `as_metrics`.
             device: such as `cpu` or `cuda:1`. By default, Keras chooses.
             copies: copy the model that the function returns, since its calls share layers.
+            scale: the means and deviations of the numbers to predict. The model learns standardised ones.
+            one_class: True if each vector of labels stands for one class. By default, the loss tells.
+            metric_names: the user's names of metrics that look as if Keras had numbered them.
 
         Raises:
             TypeError, ValueError: the model does not fit the data or these options.
         """
         self._task = task
+        self._scale = scale
+        self._one_class = one_class
         self._fit = as_definition(fit)
         self._evaluate = as_definition(evaluate)
         self._device = device
@@ -83,12 +105,24 @@ class KerasModel:
         with self._in_use():
             self.network = _build_or_copy(definition, arguments or {}, copies=copies)
             self._moves_channels = _needs_channels_last(self.network, shape)
-            probe = self._try_forward(np.zeros((2, *shape), dtype), outputs)
+            blank = np.zeros((2, *shape), dtype)
+            probe = self._try_forward(blank, outputs)
             self._width = probe.shape[-1] if probe.ndim > 1 else 1
-            self._ends_with_probabilities = _ends_with_activation(self.network) or are_distributions(probe)
+            activation = last_activation(self.network)
+            self.ends_with_softmax = activation == "softmax" or (
+                activation != "sigmoid" and are_distributions(probe)
+            )
+            self._ends_with_probabilities = self.ends_with_softmax or activation == "sigmoid"
             self._compile(loss, optimizer, optimizer_args or {}, lr)
             if not self.network.optimizer.built:
                 self.network.optimizer.build(self.network.trainable_variables)
+            #: the model with its outputs in the targets' unit
+            self._predicting = self.network
+            if scale is not None:
+                with rng_state.preserved():
+                    self._predicting = with_real_outputs(self.network, self._inputs(blank), scale)
+            if not copies and not is_keras_model(definition):  # a copy has the names of its original
+                renumber_metrics(self._predicting, metric_names)
         self._weights = _weights_by_position(self.network)
 
     @contextmanager
@@ -133,16 +167,15 @@ class KerasModel:
         if loss is not None or not network.compiled:
             changes["loss"] = self._build_loss(loss)
         if optimizer is not None or getattr(network, "optimizer", None) is None:
+            if self.scales_target and optimizer in (None, "sgd"):  # on torch, it would get Keras's low rate
+                optimizer = keras.optimizers.SGD
             changes["optimizer"] = _build_optimizer(optimizer or "sgd", optimizer_args, lr)
         elif lr is not None:
             own = getattr(network.optimizer, "inner_optimizer", network.optimizer)
             warn_of_high_rate(lr, own, float(as_array(keras.ops.convert_to_tensor(own.learning_rate))))
             changes["optimizer"] = type(own).from_config({**own.get_config(), "learning_rate": float(lr)})
-        if not changes:
-            return
-        kept = {name: value for name, value in network.get_compile_config().items() if name not in changes}
-        settings = keras.saving.deserialize_keras_object(kept, custom_objects_of(network, kept), False)
-        network.compile(**settings, **changes)
+        if changes:
+            network.compile(**compile_settings_of(network, without=changes), **changes)
 
     def _build_loss(self, loss: Any) -> Any:
         """Return the Keras loss for the option `loss`. None gives the loss of the task."""
@@ -186,7 +219,32 @@ class KerasModel:
     @property
     def predicts_one_class(self) -> bool:
         """True if each label is a vector that stands for one class (one-hot or soft), not for several."""
+        if self._one_class is not None:
+            return self._one_class
         return self._task != "classification" and self._loss_name.startswith("categorical")
+
+    @property
+    def scales_target(self) -> bool:
+        """True if the model learns standardised regression targets, and its outputs are scaled back."""
+        return self._scale is not None
+
+    def takes_standardised_targets(self, batch: Any) -> bool:
+        """Tell whether the outputs have no limit, and the loss depends only on their errors.
+
+        `batch` has standardised targets.
+        """
+        import keras
+
+        x, y = batch
+        with self._in_use():
+            outputs = self._outputs(x)
+            if self._loss is None or outputs.ndim > 2 or outputs.size != y.size:
+                return False
+            loss = keras.losses.get(self._loss)
+            pair = np.stack([y.reshape(outputs.shape), np.tanh(outputs)]).astype(np.float32)
+            losses = [as_array(loss(*map(keras.ops.convert_to_tensor, pair + shift))) for shift in (0, 5)]
+            is_same = np.allclose(losses[0], losses[1], rtol=1e-3, atol=1e-5)
+            return is_same and ends_with_linear_layer(self.network, self._inputs(x))
 
     @property
     def one_hot_axis(self) -> int | None:
@@ -255,6 +313,9 @@ class KerasModel:
             if lr is not None:
                 undo.callback(setattr, optimizer, "learning_rate", values_of([optimizer.learning_rate])[0])
                 optimizer.learning_rate = lr
+            if self._scale is not None:
+                mean, deviation = np.array(self._scale, np.float32)
+                data = ((x, (as_array(y) - mean) / deviation) for x, y in data)
             if self._fit is not None:
                 return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
             batches = self._batches_for_keras(data)
@@ -275,11 +336,11 @@ class KerasModel:
         with rng_state.seeded("test"), self._in_use():
             if self._evaluate is not None:
                 pairs = self._batches_for_user(data)
-                return as_metrics(self._evaluate(self.network, pairs), self._task) if pairs else {}
+                return as_metrics(self._evaluate(self._predicting, pairs), self._task) if pairs else {}
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}
-            metrics = _scalar_metrics(self.network.evaluate(batches, verbose=0, return_dict=True))
+            metrics = _scalar_metrics(self._predicting.evaluate(batches, verbose=0, return_dict=True))
             if "accuracy" not in metrics and (self._task == "classification" or self.predicts_one_class):
                 metrics["accuracy"] = self._accuracy(data)
             return metrics
@@ -321,11 +382,11 @@ class KerasModel:
         """Return the model's outputs for a batch in inference mode, as an array."""
         with self._in_use():
             if not is_instance_by_name(self.network, "torch.nn", "Module"):
-                return self.network.predict_on_batch(self._inputs(x))
+                return self._predicting.predict_on_batch(self._inputs(x))
             import torch
 
             with torch.no_grad():  # Keras's own conversion of tensors makes NumPy 2 warn
-                return as_array(self.network.predict_step((self._inputs(x),)))
+                return as_array(self._predicting.predict_step((self._inputs(x),)))
 
     def _gives_probabilities(self) -> bool:
         """Tell from the last layer and the loss whether the outputs are probabilities, and not logits."""
@@ -337,8 +398,8 @@ class KerasModel:
         return self._loss_name in ("bce", "mse", "meansquarederror")
 
     def unwrapped(self) -> Any:
-        """Return the trained Keras model, for use without RoleML."""
-        return self.network
+        """Return the trained Keras model, for use without RoleML. It predicts in the targets' unit."""
+        return self._predicting
 
     def _inputs(self, x: Any) -> Any:
         """Return samples as an array, with the channels of images where the model expects them."""
@@ -378,6 +439,8 @@ class KerasModel:
             state = self.state_dict()
             with rng_state.preserved():
                 self.network.evaluate(*batch, verbose=0)
+                if self.scales_target:
+                    self._predicting.evaluate(*batch, verbose=0)
             self.load_state_dict(state)
 
     def _batches_for_user(self, data: Iterable[Any]) -> list[Any]:
@@ -410,7 +473,9 @@ def _build_or_copy(definition: Any, arguments: Mapping[str, Any], *, copies: boo
                 "model",
                 f"has a second optimiser, {name!r}, whose state would be lost; train it in a 'script'",
             )
-    if copies or network is definition:
+    is_copied = copies or network is definition
+    network, _ = split_scale(network)
+    if is_copied:
         return copy_model(network)
     return network
 
@@ -457,15 +522,6 @@ def _needs_channels_last(network: Any, shape: Sequence[int]) -> bool:
     if expected is None:
         return shape[-1] > 4 and keras.config.image_data_format() == "channels_last"
     return bool(expected[-1] == shape[0] != shape[-1])
-
-
-def _ends_with_activation(network: Any) -> bool:
-    """Tell whether the last layer of a model applies a softmax or a sigmoid."""
-    layer = network
-    while getattr(layer, "layers", None):
-        layer = layer.layers[-1]
-    activation = getattr(layer, "activation", type(layer))
-    return getattr(activation, "__name__", "").lower() in ("softmax", "sigmoid")
 
 
 def _scalar_metrics(result: Any) -> dict[str, float]:

@@ -6,9 +6,11 @@ Keras's own pickles lose the state of dropout, and cannot find classes that the 
 from __future__ import annotations
 
 import copy
+import itertools
 import os
+import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import FunctionType
 from typing import Any
 
@@ -101,6 +103,49 @@ def custom_objects_of(model: Any, config: Any) -> dict[str, Any]:
         if definition.__name__ in names and (package == "__main__" or package not in _BACKEND_PACKAGES):
             found[definition.__name__] = definition
     return found
+
+
+def compile_settings_of(model: Any, without: Collection[str] = ()) -> dict[str, Any]:
+    """Return new objects for the arguments with which a model was compiled, except those in `without`."""
+    import keras
+
+    kept = {name: value for name, value in model.get_compile_config().items() if name not in without}
+    return dict(keras.saving.deserialize_keras_object(kept, custom_objects_of(model, kept), False))
+
+
+def numbered_metrics(model: Any) -> list[Any]:
+    """Return a model's metrics that have the name of their class and a number, such as `auc_3`."""
+    return [
+        metric
+        for metric in _metrics_of(model)
+        if re.fullmatch(rf"{type(metric).__name__.lower().replace('_', '')}\d+", metric.name.replace("_", ""))
+        and metric.name.rpartition("_")[2].isdecimal()
+    ]
+
+
+def renumber_metrics(model: Any, chosen: Collection[str]) -> None:
+    """Name a model's metrics as in the first model of a process. Names that the user has `chosen` stay.
+
+    Keras counts the instances of a class, so the same `AUC()` would have another name at each client.
+    """
+    numbered = [metric for metric in numbered_metrics(model) if metric.name not in chosen]
+    names = sorted({metric.name for metric in numbered}, key=lambda name: (len(name), name))
+    taken = {metric.name for metric in _metrics_of(model)}.difference(names)
+    new_names = {}
+    for name in names:
+        stem = name.rpartition("_")[0]
+        candidates = (f"{stem}_{number}" if number else stem for number in itertools.count())
+        new_names[name] = next(each for each in candidates if each not in taken)
+        taken.add(new_names[name])
+    for metric in numbered:
+        metric.name = new_names[metric.name]
+
+
+def _metrics_of(model: Any) -> list[Any]:
+    """Return all metrics within a model, also the compiled ones that Keras has not built yet."""
+    import keras
+
+    return [part for part in contents_of(model) if issubclass(type(part), keras.Metric)]
 
 
 def values_of(variables: Iterable[Any]) -> list[Any]:

@@ -7,9 +7,10 @@ so a client's epochs add up to one call of `Trainer.fit`.
 from __future__ import annotations
 
 import logging
+import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Any
 
@@ -37,10 +38,12 @@ from roleml.library.models.torch.lightning_trainer import (
     skip,
 )
 from roleml.library.models.torch.normalisation import has_fixed_buffers
+from roleml.library.models.torch.output_layer import Scale, absorb_scale, converting, output_layer_of
 from roleml.library.models.torch.step_hooks import StepHooks
 from roleml.library.models.torch.trial import FAILURES
 from roleml.library.models.torch.wrapped import (
     ModuleModel,
+    Rescaled,
     TensorBatches,
     build_or_copy_module,
     make_optimizer,
@@ -99,11 +102,21 @@ class LightningModel(ModuleModel):
 
         build = partial(super().build_model, lambda: network, shape, **options)
         self._unscored: dict[str, Any] | None = None
+        self._scale: Scale | None = None
+        self._output_layer = ""
         try:
-            return build()
+            built = build()
         except (TypeError, ValueError):  # Lightning needs no `forward`; `try_steps` finds real mistakes
             self._unscored = {**_UNSCORED, "raw": isinstance(options.get("sample"), RawBatch)}
-        return build(trial=self._unscored)
+            return build(trial=self._unscored)
+        if isinstance(built[0], Rescaled):
+            self._scale = options["scale"]
+            dtype = getattr(torch, options.get("dtype", "float32"))
+            with rng_state.preserved():
+                self._output_layer = output_layer_of(
+                    network, torch.zeros(2, *shape, dtype=dtype, device=self.device)
+                )
+        return built
 
     def _set_up_module(self) -> None:
         """Call the hooks that may create layers, and note which layers the user keeps in evaluation mode."""
@@ -123,11 +136,47 @@ class LightningModel(ModuleModel):
         """The facts that running the module on a real batch has shown: see `ModuleModel`."""
         return self._unscored or super().findings
 
-    def try_steps(self, batch: Any) -> None:
-        """Run `training_step` on a batch without training, and raise ValueError if it fails."""
+    def takes_standardised_targets(self, batch: Any) -> bool:
+        """Tell whether the loss of `training_step` depends only on the errors of the module's outputs.
+
+        `batch` has standardised targets. The model must have been built with a `scale`.
+        """
+        if self._scale is None:
+            return False
+        x, y = batch
+        shifted_batch: Any = x, y + 5
+        if isinstance(batch, NamedPair):
+            shifted_batch = NamedPair.of(shifted_batch, batch.names)
         try:
-            with BroadcastWatch() as watch:
-                self._measure_training_step([batch])
+            plain = self._measure_training_step([batch], None)
+            shifted = self._measure_training_step([shifted_batch], [[5.0], [1.0]])
+        except FAILURES:  # such as a binary loss, which refuses negative targets
+            return False
+        return "loss" in plain and math.isclose(plain["loss"], shifted["loss"], rel_tol=1e-4)
+
+    def unwrapped(self) -> nn.Module:
+        """Return the trained module, which predicts in the targets' unit, if possible without a wrapper."""
+        if self._scale is not None:
+            network = copy_module(self._network).eval()
+            if absorb_scale(network.get_submodule(self._output_layer), self._scale):
+                return network
+        return super().unwrapped()
+
+    def _converted_outputs(self, network: Any, scale: Scale | None) -> AbstractContextManager[None]:
+        """Return a context in which the steps of `network` get its outputs converted with `scale`."""
+        if scale is None:
+            return nullcontext()
+        layer = network.get_submodule(self._output_layer)
+        return replaced_hooks(layer, {"forward": converting(layer.forward, scale)})
+
+    def try_steps(self, batch: Any) -> bool:
+        """Run `training_step` on a batch without training, and raise ValueError if it fails.
+
+        Return True if its loss is a cross entropy over classes.
+        """
+        try:
+            with _LossWatch() as watch:
+                self._measure_training_step([batch], self._scale)
         except FAILURES as error:
             text = f"Lightning fails on a batch: {type(error).__name__}: {error}"
             if isinstance(error, KeyError) and _VALIDATION_METRIC.search(str(error)):
@@ -140,6 +189,7 @@ class LightningModel(ModuleModel):
                 "training_step combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output "
                 "with the labels of all samples; write labels.reshape(outputs.shape) in it",
             )
+        return watch.has_cross_entropy
 
     def describe_training(self) -> str:
         """Return a phrase for a run's summary that says which parts of the module train it."""
@@ -185,7 +235,7 @@ class LightningModel(ModuleModel):
         with self._trainer(network, hooks, callbacks, epoch) as trainer:
             restore_counters(trainer, self._progress)
             with adjustments:
-                trainer.fit(network, _TrainerBatches(data))
+                trainer.fit(network, _TrainerBatches(data, self._scale))
             if trainer.current_epoch > epoch:  # else there were no batches
                 self._progress = progress_of(trainer)
                 self._has_started = True
@@ -206,7 +256,7 @@ class LightningModel(ModuleModel):
             return {}
         metrics = self._measure_evaluation_step(data)
         if "loss" not in metrics:
-            metrics = self._measure_training_step(data) | metrics
+            metrics = self._measure_training_step(data, self._scale) | metrics
         lacks_accuracy = self._task != "regression" and "accuracy" not in metrics
         if self.has_scores and (lacks_accuracy or "loss" not in metrics):
             metrics = super().test(data) | metrics
@@ -225,13 +275,15 @@ class LightningModel(ModuleModel):
         callbacks = {f"on_{stage}_batch_end": metrics.add_named_loss}
         with rng_state.seeded("test"), self._trainer(network, {}, callbacks) as trainer:
             evaluate = {"validation": trainer.validate, "test": trainer.test}[stage]
-            evaluate(network, _TrainerBatches(data), verbose=False)
+            with self._converted_outputs(network, self._scale):
+                evaluate(network, _TrainerBatches(data), verbose=False)
             return metrics.result(trainer)
 
-    def _measure_training_step(self, data: Iterable[Any]) -> dict[str, float]:
+    def _measure_training_step(self, data: Iterable[Any], scale: Scale | None) -> dict[str, float]:
         """Return the metrics of `training_step` in evaluation mode, without a backward pass.
 
-        It runs on a copy of the module, since it may store something of the held-out samples.
+        It runs on a copy of the module, since it may store something of the held-out samples. `scale`
+        converts the outputs that the step gets.
         """
         network = copy_module(self._network).train()
         metrics = _EpochMetrics()
@@ -243,7 +295,8 @@ class LightningModel(ModuleModel):
         with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
             if network.automatic_optimization:
                 network.optimizer_step = lambda epoch, index, optimizer, closure: closure()
-            trainer.fit(network, _TrainerBatches(data))
+            with self._converted_outputs(network, scale):
+                trainer.fit(network, _TrainerBatches(data))
             self._compare_rates(trainer.optimizers)
             return metrics.result(trainer)
 
@@ -318,6 +371,17 @@ _HOOKS_THAT_TRAIN = (
     *("backward", "on_after_backward", "on_before_optimizer_step", "lr_scheduler_step"),
     *("on_train_batch_end", "on_train_end", "on_fit_end"),
 )
+
+
+class _LossWatch(BroadcastWatch):
+    """A context that also detects a cross entropy over classes."""
+
+    has_cross_entropy = False
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if getattr(func, "__name__", "") in ("cross_entropy", "log_softmax"):
+            self.has_cross_entropy = True
+        return super().__torch_function__(func, types, args, kwargs)
 
 
 class _EpochMetrics:
@@ -440,10 +504,20 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
 class _TrainerBatches(TensorBatches):
     """Batches of tensors on the CPU, as the user's own loader would yield them."""
 
+    def __init__(self, batches: Any, scale: Scale | None = None) -> None:
+        """Wrap batches. With the targets' means and deviations as `scale`, the targets are standardised."""
+        super().__init__(batches)
+        self._scale = scale
+
     def __iter__(self) -> Iterator[Any]:
         """Yield each batch. If the dataset's items are dicts, so is the batch."""
         for batch in super().__iter__():
+            values = batch
+            if self._scale is not None:
+                x, y = batch
+                mean, deviation = y.new_tensor(self._scale)
+                values = x, (y - mean) / deviation
             if isinstance(batch, NamedPair):
-                yield dict(batch.items())
+                yield dict(NamedPair.of(tuple(values), batch.names).items())
             else:
-                yield batch
+                yield values

@@ -47,9 +47,9 @@ _WRAPPERS = {
     ),
     LIGHTNING: (
         "module",
-        "arguments shape dtype task outputs skip_frozen seed ignore_index trial max_epochs",
+        "arguments shape dtype task outputs scale skip_frozen seed ignore_index trial max_epochs",
     ),
-    KERAS: ("module", "arguments shape dtype task outputs loss"),
+    KERAS: ("module", "arguments shape dtype task outputs scale loss one_class"),
     "estimator": ("estimator", "arguments features task outputs scale classes standard seed"),
     "pretrained": ("module", "name task outputs rank layers max_tokens dtype images"),
 }

@@ -1,0 +1,70 @@
+"""The meaning of a Keras model's outputs: its last activation, and the unit of a regression."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from roleml.library.models.arrays import as_array
+from roleml.library.models.keras_copies import compile_settings_of
+
+#: the name of a result of `with_real_outputs`
+_RESCALED = "roleml_rescaled"
+
+
+def last_activation(network: Any) -> str:
+    """Return the activation of a model's last layer, such as "softmax", or else that layer's class."""
+    layer = network
+    while getattr(layer, "layers", None):
+        layer = layer.layers[-1]
+    activation = getattr(layer, "activation", type(layer))
+    return str(getattr(activation, "__name__", "")).lower()
+
+
+def with_real_outputs(network: Any, x: Any, scale: Sequence[Sequence[float]]) -> Any:
+    """Return a compiled model that converts the standardised outputs of `network`, and shares its weights.
+
+    `x` is a batch of inputs, and `scale` has the targets' means and deviations.
+    """
+    import keras
+
+    mean, deviation = scale
+    inputs = keras.Input(x.shape[1:], dtype=x.dtype.name)
+    convert = keras.layers.Rescaling(list(deviation), list(mean), dtype="float32")
+    rescaled = keras.Model(inputs, convert(network(inputs)), name=_RESCALED)
+    rescaled.compile(**compile_settings_of(network))
+    return rescaled
+
+
+def split_scale(network: Any) -> tuple[Any, list[list[float]] | None]:
+    """Return the model and the scale within a result of `with_real_outputs`, or else `(network, None)`."""
+    if network.name != _RESCALED:
+        return network, None
+    _, inner, convert = network.layers
+    return inner, [list(convert.offset), list(convert.scale)]
+
+
+def ends_with_linear_layer(network: Any, x: Any) -> bool:
+    """Tell whether a model's outputs are those of a linear layer, without a limit or a factor.
+
+    If they are, they follow the layer's bias however far it moves. `x` is a batch of inputs.
+    """
+    import keras
+
+    if isinstance(network, keras.Sequential) and last_activation(network) == "linear":
+        return True
+    before = as_array(network(x))
+
+    def is_followed(bias: Any, shift: float) -> bool:
+        value = np.array(as_array(bias.value))
+        bias.assign(value + shift)
+        change = (as_array(network(x)) - before) / shift
+        bias.assign(value)
+        return bool(np.isclose(change, 1, atol=0.01).all(axis=0).any())
+
+    biases = [
+        each for each in network.trainable_weights if each.ndim == 1 and each.shape[0] <= before[0].size
+    ]
+    return any(is_followed(bias, 100) and is_followed(bias, -100) for bias in biases)
