@@ -5,20 +5,18 @@ from __future__ import annotations
 import argparse
 import shlex
 import sys
-from contextlib import nullcontext, suppress
-from pathlib import Path
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, setting
 from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chosen_broker
-from roleml.cli.watching import add_recording, add_tracking, announce, watching, write_report
+from roleml.cli.watching import add_recording, add_tracking, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import fitted
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
-    from roleml.federated.overview import Overview
     from roleml.simulation import Experiment
 
 
@@ -181,68 +179,38 @@ def _parse_workers(text: str) -> int | str:
 
 def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
     """Run an experiment, show its progress, report and result, and return the exit code."""
-    from roleml.runs.notes import add_notes
-    from roleml.simulation.command_line import begin, launch
-    from roleml.simulation.virtual.caller import suggestion
-    from roleml.simulation.worker_processes.starting import starting_workers_early
+    from roleml.cli.simulate_front_end import CommandFrontEnd
+    from roleml.runs.folder import PAGE
 
-    folder = overview = None
     broker, hint = _broker(arguments.broker)
-    with StopSignals() as signals, starting_workers_early(experiment):
+    with StopSignals() as signals:
+        front_end = CommandFrontEnd(arguments, broker, signals)
         try:
-            experiment, overview = _introduce(experiment, arguments)
-            own = begin(
-                experiment,
-                arguments.output,
-                device=arguments.device,
-                processes=arguments.processes,
-                say=_say,
-                broker=broker,
-            )
-            if not arguments.quiet and (faster := suggestion(experiment, broker)):
-                _say(f"note: {faster}")
-                if own is not None:
-                    add_notes(own.folder, [("note", faster)])
-            folder = None if own is None else announce(own)
-            with (
-                own or nullcontext(),
-                nullcontext() if overview is None or arguments.quiet else overview.told(),
-                watching(arguments, None if own is None else own.folder) as on_progress,
-            ):
-                outcome = launch(
-                    experiment if arguments.verbose else experiment.quieter(),
-                    own,
-                    broker=broker,
-                    processes=arguments.processes,
-                    on_progress=on_progress,
-                    say=_say,
-                )
+            summaries, outcome = front_end.simulate(experiment)
         except CommandError:
             raise
         except Interruption as interruption:
             _say("interrupted; all actors were stopped")
             ending.exit_code = interruption.exit_code  # handlers may still compute, and torch would abort
-            write_report(folder)
+            write_report(front_end.shown_folder)
             return interruption.exit_code
         except Exception as error:  # noqa: BLE001  # the program ends here; a traceback is in the log
             code = tell(f"roleml {arguments.command}", error)
             if hint and code == NO_BROKER:
                 _say(hint)
             with suppress(OSError):  # such as the full disk that has ended the run
-                write_report(folder)
+                write_report(front_end.shown_folder)
             return code
-        signals.hold()
-        if overview is not None:
-            overview.store_notes(outcome)
-        write_report(folder)
+        if front_end.shown_folder is not None:
+            print(front_end.shown_folder / PAGE, file=sys.stderr)
         if arguments.json:
             print(outcome.to_json())
-        elif overview is not None:
-            print(
-                fitted(overview.summary(outcome, shlex.join(["roleml", *arguments.words_given])), sys.stdout)
-            )
+        elif experiment.short is None:
+            print(summaries.summary(outcome))
         else:
-            print(f"{Path(arguments.config)}: {outcome.summary()}")
+            print(
+                fitted(summaries.summary(outcome, shlex.join(["roleml", *arguments.words_given])), sys.stdout)
+            )
     return 0
 
 
@@ -259,30 +227,6 @@ def _broker(given: str | None) -> tuple[str, str]:
         return broker_url(broker), hint
     except argparse.ArgumentTypeError as error:
         raise CommandError(f"{error}\n{hint}") from error
-
-
-def _introduce(experiment: Experiment, arguments: argparse.Namespace) -> tuple[Experiment, Overview | None]:
-    """Validate an experiment, and print what was understood. A short form also has an overview."""
-    from roleml.experiments.validation import require_valid, validate
-
-    if experiment.short is None:
-        from roleml.experiments.datasets import data_summaries, first_lines
-
-        experiment = require_valid(experiment)
-        if not arguments.quiet:
-            for line in first_lines(experiment):
-                _say(line)
-            experiment = experiment.with_notes(line for lines in data_summaries(experiment) for line in lines)
-        return experiment, None
-    from roleml.federated.trees_and_statistics import overview_of
-
-    overview = overview_of(validate(experiment, arguments.output), arguments.output)
-    if arguments.quiet:
-        overview.warn()
-    else:
-        stream = sys.stderr if arguments.json else sys.stdout
-        print(fitted(overview.understood, stream), file=stream, flush=True)
-    return overview.experiment, overview
 
 
 def _say(text: str) -> None:

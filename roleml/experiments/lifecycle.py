@@ -39,6 +39,7 @@ from roleml.runs.notes import RunNotes, add_notes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB
 from roleml.runs.privacy import record_guarantee
+from roleml.runs.reading.scores import Scores
 from roleml.runs.run import RESUME_WARNING, Run
 from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
@@ -217,9 +218,10 @@ def end_run(
         classes = value_at(outcome.result, "classes") or ()
         replace(RunNotes.read(run.folder), classes=classes).write(run.folder)
     if AT_HUB in run.details and OPTIONS in run.details and isinstance(outcome.result, Mapping):
-        from roleml.runs.score_lines import baseline_of_sites  # needs NumPy, as such a run does
+        from roleml.runs.baseline_lines import baseline_of_totals  # needs NumPy, as such a run does
 
-        add_notes(run.folder, baseline_of_sites(outcome.result, RunNotes.read(run.folder).classes))
+        tested = Scores.of(outcome.result).headline
+        add_notes(run.folder, baseline_of_totals(tested, RunNotes.read(run.folder).classes))
     replace_text(run.folder / OUTCOME, replace(outcome, run=run).to_json() + "\n")
 
 

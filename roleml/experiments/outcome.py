@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
+from functools import cached_property
 from typing import Any
 
 from roleml.experiments.notebook import run_as_html
-from roleml.library.recorder.entries import RECORD, TOTAL_BYTES, RecordReader
+from roleml.library.recorder.entries import TOTAL_BYTES
 from roleml.messaging.stats import Sent
-from roleml.runs.account.stragglers import slowest_in
-from roleml.runs.contributions import count_contributions
 from roleml.runs.json_values import plain
-from roleml.runs.report.data import Reader
-from roleml.runs.report.result import result_of
+from roleml.runs.reading.contributions import count_contributions
+from roleml.runs.reading.reader import Reader
+from roleml.runs.reading.reader import Run as StoredRun
+from roleml.runs.result_lines import format_run_time
 from roleml.runs.run import Run
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable
-from roleml.shared.units import duration, size
+from roleml.shared.units import size
 
 #: The number of warnings that a summary repeats.
 MOST_WARNINGS = 5
@@ -57,15 +58,21 @@ class Outcome:
     @property
     def took(self) -> str:
         """The duration as a text, such as `4.2 s` or `7.0 d simulated in 41.3 s`."""
-        if self.real_seconds is None:
-            return f"{self.seconds:.1f} s"
-        return f"{duration(self.seconds)} simulated in {self.real_seconds:.1f} s"
+        return format_run_time(self.seconds, self.real_seconds)
+
+    @cached_property
+    def stored(self) -> StoredRun:
+        """The content of the run's folder, which is read once. Raises ValueError if there is no folder."""
+        if self.run is None:
+            raise ValueError("the run was not recorded; pass a folder as 'record'")
+        return Reader(self.run.folder).read()
 
     @property
     def total_bytes(self) -> int | None:
         """The last logged value of the metric `total_bytes`, the training's traffic, if any."""
-        rows = logged_rows(self)
-        totals = [row[TOTAL_BYTES] for row in rows if isinstance(row.get(TOTAL_BYTES), int)]
+        if self.run is not None and not self.metrics:
+            return self.stored.digest.total_bytes
+        totals = [row[TOTAL_BYTES] for row in self.metrics if isinstance(row.get(TOTAL_BYTES), int)]
         if not totals:
             return None
         return int(totals[-1])
@@ -73,12 +80,14 @@ class Outcome:
     @property
     def contributions(self) -> dict[str, int]:
         """The number of each client's updates that the rounds have merged, by the name of its actor."""
-        rows = logged_rows(self)
-        return count_contributions(rows)
+        if self.run is not None and not self.metrics:
+            return dict(self.stored.digest.contributions)
+        return count_contributions(self.metrics)
 
     def to_json(self) -> str:
         """Return the outcome as one line of JSON, without the metrics, and with the run as its id."""
-        content = {**vars(self), "metrics": None, "run": None if self.run is None else self.run.id}
+        content = {each.name: getattr(self, each.name) for each in fields(self)}
+        content |= {"metrics": None, "run": None if self.run is None else self.run.id}
         if self.real_seconds is None:
             del content["real_seconds"]
         if not self.workers_note:
@@ -105,15 +114,17 @@ class Outcome:
             }
             shown = {key: value for key, value in shown.items() if not str(key).endswith(ENDS)}
             if "round" in shown and self.run is not None:  # the library's key counts from 0
-                shown["round"] = result_of(Reader(self.run.folder).read()).step or shown["round"]
+                shown["round"] = self.stored.result.chosen_round or shown["round"]
             lines.append(
                 printable(", ".join(f"{key} {_format_value(value)}" for key, value in shown.items()))
             )
         elif self.result is not None:
             lines.append(printable(str(self.result), indent=""))
-        slowest = self.run and slowest_in(self.run.folder)
-        if slowest:
-            lines.append(printable(f"slowest: {slowest}"))
+        if self.run is not None:
+            result = self.stored.result
+            lines += [printable(f"caveat: {caveat}") for caveat in result.caveats]
+            if result.cost is not None and result.cost.slowest:
+                lines.append(printable(f"slowest: {result.cost.slowest}"))
         if self.workers_note:
             lines.append(printable(f"workers: {self.workers_note}"))
         if self.why_separate:
@@ -150,10 +161,3 @@ def _format_value(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.4f}"
     return str(value)
-
-
-def logged_rows(outcome: Outcome) -> Iterable[Mapping[str, Any]]:
-    """Return a run's logged metrics. A command does not keep them in memory, so they come from its record."""
-    if outcome.metrics or outcome.run is None or not (outcome.run.folder / RECORD).exists():
-        return outcome.metrics
-    return (entry.to_row() for entry in RecordReader(outcome.run.folder / RECORD).new())

@@ -113,7 +113,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
 
 def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes:
     """Add the classes, leaks and trivial baseline of a training's data, which each of its reports needs."""
-    from roleml.runs.score_lines import baseline_of_data  # needs NumPy
+    from roleml.runs.baseline_lines import baseline_of_data  # needs NumPy
 
     if data is None:
         return notes

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.testing import unused_options_note
-from roleml.federated.overview import Overview, as_table
+from roleml.federated.overview import Overview
+from roleml.runs.baseline_lines import baseline_of_totals
 from roleml.runs.folder import PAGE
-from roleml.runs.notes import Line
-from roleml.runs.score_lines import lines_of_test
+from roleml.runs.notes import Line, RunNotes
+from roleml.runs.reading.scores import Scores
+from roleml.runs.result_lines import as_table
 from roleml.shared.units import counted
 
 
@@ -33,10 +36,9 @@ class EvaluationOverview(Overview):
             yield "note", note
         yield from (("warning", text) for text in (*data.warnings, *self._validated.warnings))
 
-    def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
-        """Yield the summary lines with the scores, the baseline and the cost."""
-        yield from lines_of_test(outcome.result)
-        yield from self._cost_lines(outcome)
+    def _baseline_lines(self, scores: Scores, folder: Path) -> Iterator[Line]:
+        """Yield the baseline and the rare classes of the tested samples, since there is no training part."""
+        return baseline_of_totals(scores.headline, RunNotes.read(folder).classes)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the text to print after the test: its scores with their intervals, and its report."""

@@ -7,18 +7,17 @@ import os
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.experiment import Experiment
 from roleml.federated.loading import description_in, load
-from roleml.federated.overview import as_table
 from roleml.federated.results import Evaluated, Trained
-from roleml.federated.site_summary import data_set_lines, summarise_site_run
 from roleml.hub.at_user.client import HubClient, connect
-from roleml.hub.at_user.downloads import fetch, stored_outcome
+from roleml.hub.at_user.downloads import fetch
+from roleml.hub.at_user.fetched_result import data_set_lines, summary_lines
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
@@ -33,6 +32,8 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.folder import PAGE, PREDICTOR
 from roleml.runs.notes import Line
 from roleml.runs.options import OPTIONS
+from roleml.runs.reading.reader import Run as StoredRun
+from roleml.runs.result_lines import as_table
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.collections.nested import value_at
@@ -98,7 +99,7 @@ class HubCall:
 
     def _watch_and_fetch(
         self, client: HubClient, number: int, options: Mapping[str, Any], notes: ShownNotes
-    ) -> Run:
+    ) -> StoredRun:
         """Show a run's progress until it ends, and download it. Raise an error unless it has finished."""
         try:
             self._say(f"run {number} is at the hub; Ctrl-C ends only the watching")
@@ -107,9 +108,7 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    run = Run.read(
-                        fetch(client, number, self.output, notes.lines, notes.caveats)[1].absolute()
-                    )
+                    _, stored = fetch(client, number, self.output, notes.lines, notes.caveats)
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue
@@ -117,7 +116,8 @@ class HubCall:
             sys.stderr.write(self._advice_to_attach(number, options))
             raise
         if view.state == "finished":
-            return run
+            return stored
+        run = Run.read(stored.folder)
         if BEST_SO_FAR in run.details and any(run.folder.glob("model.*")):
             raise _error_of(
                 view, f"to continue from its best model: start_from={os.path.relpath(run.folder)!r}"
@@ -137,19 +137,25 @@ class HubCall:
             f"  to stop it: roleml stop {number} --broker {hub}\n"
         )
 
-    def _result_of(self, run: Run, options: Mapping[str, Any]) -> Result:
+    def _result_of(self, stored: StoredRun, options: Mapping[str, Any]) -> Result:
         """Print the summary of a finished and downloaded run, and return its result."""
-        statistics = Statistics.read(run.folder)
-        if statistics is not None:
-            files = as_table([*data_set_lines(run), ("page", os.path.relpath(statistics.page))])
+        assert stored.description is not None
+        run = replace(stored.description, folder=stored.folder.absolute())
+        if stored.statistics is not None:
+            statistics = replace(stored.statistics, folder=run.folder)
+            files = as_table(
+                [*data_set_lines(stored.result.sites), ("page", os.path.relpath(statistics.page))]
+            )
             self._print(f"\n{statistics}\n\n{files}")
             return statistics
-        outcome = stored_outcome(run)
-        summary = summarise_site_run(run, _next_step_lines(run))
+        summary = as_table([*summary_lines(stored), *_next_step_lines(run)])
         self._print(summary)
+        if self.quiet:
+            for caveat in stored.caveats:
+                self._say(f"warning: {caveat}")
         if value_at(run.details, OPTIONS, "test_only"):
-            return Evaluated(run.folder, outcome.result, summary)
-        return Trained._of_sites(_load_model(run, options), outcome, summary, options)
+            return Evaluated(run.folder, stored.returned, summary, stored.caveats)
+        return Trained._of_sites(_load_model(run, options), stored, summary, options)
 
     def _say(self, *lines: str) -> None:
         """Show a message with its details below it. A quiet call only logs the warnings and notes."""

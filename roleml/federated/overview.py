@@ -18,8 +18,7 @@ from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.outcome import Outcome, logged_rows
-from roleml.experiments.short_form.architecture import clients_of
+from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.input_scaling import STANDARDISED, standardised_columns
 from roleml.experiments.short_form.methods import takes_optimizer
@@ -28,11 +27,11 @@ from roleml.experiments.short_form.schedules import describe_schedule
 from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
-from roleml.federated.cost_lines import cost_lines
 from roleml.federated.loading import description_in
 from roleml.library.architectures import Async, Gossip, Server, make_architecture
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
-from roleml.library.data.baseline import rare_classes
+from roleml.library.data.baseline import absent_classes, rare_classes
 from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
@@ -40,20 +39,18 @@ from roleml.library.models.files import load_params, model_file
 from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
-from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
+from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.scoring.tally import Tally
 from roleml.library.updates.pipeline import read_steps
+from roleml.runs.baseline_lines import baseline_of_data
 from roleml.runs.compare.differences import format_setting
-from roleml.runs.contributions import describe_imbalance
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.notes import Line, RunNotes
-from roleml.runs.privacy import MODEL_EPSILON, guarantee_in
-from roleml.runs.score_lines import alone_or_together_lines, baseline_of_data, format_number, format_scores
-from roleml.runs.worst_clients import WorstClients
+from roleml.runs.reading.scores import Basis, Scores
+from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_lines
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
-from roleml.shared.printable import printable
 from roleml.shared.units import counted, size
 from roleml.simulation.worker_processes.auto import useful_workers, would_workers_pay
 
@@ -364,113 +361,75 @@ class Overview:
         return as_table([*self._result_lines(outcome), *self._next_step_lines(outcome, command)])
 
     def store_notes(self, outcome: Outcome) -> None:
-        """Add the baseline and the notes of the final summary to the run's folder, for its report."""
+        """Add to the run's folder what only the data tell about its result. Call this before it is read."""
         assert outcome.run is not None
         folder = outcome.run.folder
-        lines = [(label, text) for label, text in self._result_lines(outcome) if text not in outcome.warnings]
+        scores = Scores.of(outcome.result)
+        lines = [*self._pretrained_lines(), *self._baseline_lines(scores, folder)]
         if self.partial:
             lines.append(("note", _CANNOT_PREDICT))
-        notes = RunNotes.read(folder).with_lines(lines)
+        notes = RunNotes.read(folder).with_lines(lines).with_caveats(self._data_caveats(scores))
         if self.plan.data is not None and self._model.file is not None:
             notes = replace(notes, classes=self._class_names(self.plan.data, folder))
         notes.write(folder)
 
     def _result_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the lines of the final summary with the scores, baselines, privacy budget and cost."""
-        result = outcome.result if isinstance(outcome.result, Mapping) else {}
-        if "round" in result:
-            chosen = f"the model of round {result['round'] + 1}"
-        else:
-            chosen = "the last model"
-        if self.before:
-            yield "before", f"{format_scores(self.before, '')} on the test part"
-        prefix, scores = self._headline_scores(result)
-        yield "result", f"{scores}, with {chosen}"
-        worst_clients = worst_clients_of(outcome, self.experiment.notes)
-        yield from own_model_lines(result, worst_clients)
-        data = self.plan.data
-        if value_at(self.experiment.short, "roles"):  # overridden roles may have other data
-            data = None
-        is_from_scripts = prefix == CLIENTS and self.plan.options.script
-        if data is not None and prefix is not None and not is_from_scripts:
-            split = "validation" if prefix.endswith("val_") else "test"
-            yield from baseline_of_data(data, split, self.model)
-            yield from self._rare_class_lines(data, split, outcome, result.get(f"{prefix}per_class"))
-        yield from self._client_spread_lines(result, data, worst_clients)
-        yield from self._participation_lines(outcome, result)
-        yield from alone_or_together_lines(result)
-        if "epsilon" in result:
-            text = f"epsilon {result['epsilon']:.3g} is spent"
-            if MODEL_EPSILON in result and outcome.run is not None:
-                total = guarantee_in(outcome.run)
-                if total is not None:
-                    text += f" in this run; {total}"
-            yield "privacy", text
+        result = outcome.stored.result
+        data = self._known_data
+        yield from self._pretrained_lines()
+        yield from score_lines(
+            result,
+            self._baseline_lines(result.scores, outcome.stored.folder),
+            has_held_out_clients=data is not None and bool(data.parts.held_out),
+        )
         yield from self._cost_lines(outcome)
 
-    def _participation_lines(self, outcome: Outcome, result: Mapping[str, Any]) -> Iterator[Line]:
-        """Yield summary lines if some clients are missing in the model or its test, or if a few dominate."""
-        clients = clients_of(self.plan).actors or ()
-        name_of = self.experiment.notes.name_of
-        contributions = {name_of(actor): count for actor, count in outcome.contributions.items()}
-        imbalance = describe_imbalance(contributions, list(map(name_of, clients)))
-        if imbalance:
-            yield "took part", "since the checkpoint, " * self.plan.options.resume + imbalance
-        testers = result.get(f"{CLIENTS}test_loss.count", result.get(f"{CLIENTS}test_accuracy.count"))
-        if self.experiment.devices and testers is not None and testers < len(clients):
-            yield "note", f"the last test at the clients has the answers of {testers} out of {len(clients)}"
+    @property
+    def _known_data(self) -> Data | None:
+        """The data of the run, unless roles were overridden, which may have other data."""
+        return None if value_at(self.experiment.short, "roles") else self.plan.data
 
-    def _headline_scores(self, result: Mapping[str, Any]) -> tuple[str | None, str]:
-        """Choose the scores to show as a run's result, preferring test data to validation data.
+    def _tested_split(self, scores: Scores) -> str | None:
+        """Return the split behind the headline scores, or None if scripts have chosen their own samples."""
+        basis = scores.basis
+        if basis is None or (self.plan.options.script and basis == Basis(None, "clients")):
+            return None
+        return basis.part or "test"
 
-        Return the prefix of their metric names and a text: `("test_", "accuracy 0.950 on the test part")`.
-        Without any scores, return `(None, "not tested")`.
-        """
-        measured_on = {
-            "test_": "on the test part",
-            f"{CLIENTS}test_": "on the clients' test parts",
-            "val_": "on the validation part",
-            f"{CLIENTS}val_": "on the clients' validation parts",
-            "": "on the test part",  # without a validation split, names have no prefix
-            CLIENTS: "on the clients' test parts",
-        }
-        if self.plan.options.script:
-            measured_on[CLIENTS] = "as the scripts have reported"
-        for prefix, where in measured_on.items():
-            scores = format_scores(result, prefix)
-            if scores:
-                return prefix, f"{scores} {where}"
-        return None, "not tested"
+    def _pretrained_lines(self) -> Iterator[Line]:
+        """Yield a summary line with the scores before the training, if the model was tested then."""
+        if self.before:
+            yield "before", f"{format_scores(Scores.of(self.before))} on the test part"
 
-    def _client_spread_lines(
-        self, result: Mapping[str, Any], data: Data | None, worst_clients: Mapping[str, str]
-    ) -> Iterator[Line]:
-        """Yield a summary line with the best, median and worst client's score, if the result has them."""
-        metrics = metrics_with_spread(result, CLIENTS)
-        if not metrics:
+    def _baseline_lines(self, scores: Scores, folder: Path) -> Iterator[Line]:
+        """Yield the summary lines with the scores of a constant prediction, and those of rare classes."""
+        data = self._known_data
+        split = self._tested_split(scores)
+        if data is not None and split is not None:
+            yield from baseline_of_data(data, split, self.model)
+            yield from self._rare_class_lines(data, split, folder, scores.headline.per_class.get("per_class"))
+
+    def _data_caveats(self, scores: Scores) -> Iterator[Caveat]:
+        """Yield the caveats of a training that follow from its data, and not from its record."""
+        data = self._known_data
+        split = self._tested_split(scores)
+        if data is None or split is None or self.plan.options.test_only:
             return
-        main_metric = plain_name(self._method.metric or "accuracy")
-        metric = min(metrics, key=lambda name: ("test_" not in name, plain_name(name) != main_metric, name))
-        if data is not None and data.parts.held_out:
-            if result[f"{metric}.best"] == result[f"{metric}.worst"]:  # one client has tested all samples
-                return
-            where = "on the samples that each has tested, with those of the held-out clients"
-        elif self.plan.options.script:
-            where = "in their last answers"
-        else:
-            where = "on their own data"
-        yield "clients", f"{plain_name(metric)} {where}: {format_spread(result, metric, worst_clients)}"
+        if self.plan.has("test") and self.plan.changes_test:
+            yield Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)
+        absent = absent_classes(data, split)
+        if absent and not scores.headline.classes_without_samples():  # else the reader finds them
+            yield Caveat(CaveatKind.CLASSES_NOT_TESTED, absent)
 
-    def _rare_class_lines(self, data: Data, split: str, outcome: Outcome, per_class: Any) -> Iterator[Line]:
+    def _rare_class_lines(self, data: Data, split: str, folder: Path, per_class: Any) -> Iterator[Line]:
         """Yield a summary line with recall, precision and F1 for each of up to three rare classes.
 
         Args:
             split: "validation" or "test".
             per_class: the scores of each class from the run's result. If None, the saved model is evaluated.
         """
-        assert outcome.run is not None
         rare = list(rare_classes(data).items())[:3]
-        folder = outcome.run.folder
         if not rare:
             return
         if per_class is None and folder not in self.__per_class_by_folder:
@@ -486,7 +445,7 @@ class Overview:
             count = scores["samples"][index]
             if count:
                 class_scores = {score: float(scores[score][index]) for score in ("recall", "precision", "f1")}
-                text += f": {format_scores(class_scores, '')}"
+                text += f": {format_scores(Scores.of(class_scores))}"
                 yield "rare class", f"{text}, with {count:,} of them in the {split} part"
             else:
                 yield "rare class", f"{text}, and the {split} part has none of them"
@@ -517,7 +476,7 @@ class Overview:
 
     def _cost_lines(self, outcome: Outcome) -> Iterator[Line]:
         """Yield the summary lines with the bytes sent, the duration, and up to five warnings of the run."""
-        yield from cost_lines(outcome)
+        yield from cost_lines(outcome.stored.result.cost)
         if outcome.workers_note:
             yield "workers", outcome.workers_note
         if outcome.why_separate:
@@ -614,53 +573,15 @@ class Overview:
         return line
 
 
-def worst_clients_of(outcome: Outcome, notes: RunNotes) -> dict[str, str]:
-    """Return the name of the client with the worst value of each metric in a run's result."""
-    chosen = value_at(outcome.result, "round")
-    step = chosen + 1 if isinstance(chosen, int) else None
-    actors = WorstClients(logged_rows(outcome)).at(step)
-    return {metric: notes.name_of(actor) for metric, actor in actors.items()}
-
-
-def own_model_lines(result: Mapping[str, Any], worst_clients: Mapping[str, str]) -> Iterator[Line]:
-    """Yield the summary lines for runs in which each client ends with its own model, as in gossip.
-
-    They say how much these models differ, and how their average scores. Other runs get no lines.
-    """
-    if DISTANCE not in result:
-        return
-    names = metrics_with_spread(result, "test_")
-    text = f"their weights are {format_number(result[DISTANCE])} from the mean"
-    if names:
-        metric = min(names, key=lambda name: not name.endswith("accuracy"))
-        spread = format_spread(result, metric, worst_clients)
-        text = f"{plain_name(metric).removeprefix(OWN)}: {spread}; {text}"
-    yield "own models", text
-    mean = format_scores(result, f"test_{MEAN_MODEL}")
-    if mean:
-        yield "mean model", f"{mean} on the test part; this is the model that predicts"
-
-
-def metrics_with_spread(result: Mapping[str, Any], prefix: str) -> list[str]:
-    """Return the metrics with this prefix for which a run's result has the best and worst client's value."""
-    names = [name for name in result if name.startswith(prefix) and name.endswith(".best")]
-    return [name.removesuffix(".best") for name in names]
-
-
-def format_spread(result: Mapping[str, Any], metric: str, worst_clients: Mapping[str, str]) -> str:
-    """Format a metric's range over the clients, as in "best 0.950, median 0.900, worst 0.700 (north)"."""
-    text = ", ".join(
-        f"{end} {format_number(result[f'{metric}.{end}'])}" for end in ("best", "median", "worst")
-    )
-    if metric in worst_clients and result[f"{metric}.best"] != result[f"{metric}.worst"]:
-        text += f" ({worst_clients[metric]})"
-    return text
-
-
 def rounds_of(outcome: Outcome) -> list[dict[str, Any]]:
     """Return a dictionary for each round, with `round` (from 1) and the coordinator's numeric metrics."""
+    return rounds_in(outcome.metrics)
+
+
+def rounds_in(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return the `rounds_of` a run, given the rows of its record."""
     rounds = []
-    for entry in outcome.metrics:
+    for entry in rows:
         if entry["role"] != "coordinator" or "seconds" not in entry:
             continue
         numbers = {name: value for name, value in entry.items() if isinstance(value, int | float)}
@@ -719,12 +640,3 @@ def _display_name(value: Any) -> str:
     if isinstance(definition, Named) and len(name) > 20:
         return name.rpartition(".")[2]
     return name
-
-
-def as_table(lines: Iterable[Line]) -> str:
-    """Format (label, text) pairs as two aligned columns. A long path as a label is cut to its last name."""
-    rows = [
-        (os.path.basename(label.rstrip("/")) if len(label) > 20 else label, text) for label, text in lines
-    ]
-    width = max(len(label) for label, _ in rows)
-    return "\n".join(printable(f"{label:{width}}  {text}") for label, text in rows)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.notebook import run_as_html
 from roleml.experiments.outcome import Outcome
-from roleml.federated.overview import Overview, rounds_of
+from roleml.federated.overview import Overview, rounds_in, rounds_of
+from roleml.library.caveats import Caveat
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.rounds.metrics import CLIENTS
+from roleml.runs.reading.reader import Run
 from roleml.shared.intervals import ENDS
 
 #: the options of a training with which a later test builds and scores the same model
@@ -35,6 +37,8 @@ class Trained(Predictor):
         """The metrics of the chosen model, such as `test_accuracy`."""
         self.contributions = outcome.contributions
         """The number of each client's updates that the rounds of this call have merged, by its actor."""
+        self.caveats = list(outcome.stored.caveats)
+        """The limits of the scores, such as a class that was not tested. `str` gives their sentences."""
         self.before = overview.before
         """The metrics of a language model on the test part, before a simulated training."""
         self.data = overview.plan.data
@@ -47,16 +51,17 @@ class Trained(Predictor):
 
     @classmethod
     def _of_sites(
-        cls, predictor: Predictor, outcome: Outcome, summary: str, options: Mapping[str, Any]
+        cls, predictor: Predictor, stored: Run, summary: str, options: Mapping[str, Any]
     ) -> Trained:
         """Wrap the model of a downloaded run. `options` are those that the caller has passed."""
-        assert outcome.run is not None
         trained = cls.__new__(cls)
         vars(trained).update(vars(predictor))
-        trained.folder = outcome.run.folder
-        trained.metrics = [_with_simulated_names(row) for row in rounds_of(outcome)]
-        trained.result = _with_simulated_names(outcome.result or {})
-        trained.contributions = outcome.contributions
+        trained.folder = stored.folder.absolute()
+        rows = (entry.to_row() for entry in stored.entries)
+        trained.metrics = [_with_simulated_names(row) for row in rounds_in(rows)]
+        trained.result = _with_simulated_names(stored.returned or {})
+        trained.contributions = dict(stored.digest.contributions)
+        trained.caveats = list(stored.caveats)
         trained.before = {}
         trained.data = None
         trained._summary = summary
@@ -82,13 +87,17 @@ class Trained(Predictor):
 class Evaluated:
     """The result of `evaluate`: the scores of a finished model on other data."""
 
-    def __init__(self, folder: Path, result: Mapping[str, Any], summary: str) -> None:
+    def __init__(
+        self, folder: Path, result: Mapping[str, Any], summary: str, caveats: Sequence[Caveat] = ()
+    ) -> None:
         self.folder = folder
         """The folder with the settings and the report of the test."""
         self.result = dict(result)
         """The scores on all rows, such as `test_accuracy`, with the ends of their 95% intervals, such as
         `test_accuracy.ci_low`. `by_client` has each client's scores, or None if a secure sum hides them.
         """
+        self.caveats = list(caveats)
+        """The limits of the scores, such as a class that was not tested. `str` gives their sentences."""
         self._summary = summary
 
     def __fspath__(self) -> str:

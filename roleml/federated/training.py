@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import os
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -22,20 +22,22 @@ from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
+from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.collections.nested import value_at
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, Outcome, run
-from roleml.simulation.virtual.caller import require_clock, suggestion
-from roleml.simulation.worker_processes.starting import starting_workers_early
+from roleml.simulation.front_end import FrontEnd
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack  # type checkers bring it along; `typing` has it from Python 3.11 on
 
     from roleml.federated.on_sites import HubCall
 
+
+logger = logging.getLogger("roleml.federated")
 
 #: the options whose values may be samples
 _DATA_OPTIONS = ("data", "test", "validation")
@@ -115,7 +117,11 @@ def evaluate(
     _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
     overview, outcome = _run_experiment(experiment, output, quiet)
     assert outcome.run is not None
-    return Evaluated(outcome.run.folder, outcome.result, overview.summary(outcome))
+    caveats = outcome.stored.caveats
+    if quiet:
+        for caveat in caveats:
+            logger.warning("%s", caveat)
+    return Evaluated(outcome.run.folder, outcome.result, overview.summary(outcome), caveats)
 
 
 def statistics(
@@ -208,51 +214,55 @@ def _run_experiment(
         output: the run folder, or None for a new one in `runs/`.
         quiet: print only warnings.
     """
-    folder = None if output is None else Path(output)
-    with starting_workers_early(experiment):
-        return _validate_and_run(experiment, folder, quiet)
-
-
-def _validate_and_run(experiment: Experiment, folder: Path | None, quiet: bool) -> tuple[Overview, Outcome]:
-    """Read the data, simulate the experiment, and write its report: see `_run_experiment`."""
-    with showing_progress(not quiet):
-        validated = validate(experiment, folder)
-    overview = overview_of(validated, folder)
-    experiment = overview.experiment
-
-    def say(text: object) -> None:
-        """Print a message for the user, unless the run is quiet."""
-        if not quiet:
-            print(fitted(str(text), sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
-
-    require_clock(experiment)
-    say(overview.understood)
-    speed_hint = suggestion(experiment)
-    if speed_hint:
-        say(f"note: {speed_hint}")
-        experiment = experiment.with_notes([("note", speed_hint)])
-    if quiet:
-        overview.warn()
-    display = _choose_display(quiet)
-    section = value_at(experiment.short, TRAINING.name)
-    is_training = section is not None and not value_at(section, "test_only")
-    record = begin_run(experiment, folder)
-    if record.earlier is not None:
-        say(f"the earlier run in {folder} has moved to {record.earlier}")
+    front_end = _PythonFrontEnd(None if output is None else Path(output), quiet=quiet)
     try:
+        overview, outcome = front_end.simulate(experiment)
+    except BaseException as error:
+        if front_end.run is None:
+            raise
+        write(front_end.run.folder)
+        if not isinstance(error, KeyboardInterrupt):
+            raise
+        if front_end.interruption_hint:
+            print(front_end.interruption_hint, file=sys.stderr)  # noqa: T201  # for people, unlike the log
+        raise error.with_traceback(None) from None  # its frames only show this thread waiting
+    front_end.say(overview.summary(outcome))
+    return overview, outcome
+
+
+class _PythonFrontEnd(FrontEnd[Overview]):
+    """A simulation that a program or a notebook has started."""
+
+    def __init__(self, folder: Path | None, *, quiet: bool) -> None:
+        super().__init__(quiet=quiet)
+        self._folder = folder
+        #: the advice on how to continue a training after Ctrl-C
+        self.interruption_hint = ""
+
+    def validate(self, experiment: Experiment) -> Overview:
+        with showing_progress(not self.quiet):
+            validated = validate(experiment, self._folder)
+        overview = overview_of(validated, self._folder)
+        section = value_at(experiment.short, TRAINING.name)
+        if section is not None and not value_at(section, "test_only"):
+            self.interruption_hint = overview.interruption_hint()
+        return overview
+
+    def begin(self, experiment: Experiment) -> Run:
+        record = begin_run(experiment, self._folder)
+        if record.earlier is not None:
+            self.say(f"the earlier run in {self._folder} has moved to {record.earlier}")
+        return record
+
+    def launch(self, experiment: Experiment) -> Outcome:
+        display = _choose_display(self.quiet)
         if display is not None:
             experiment = experiment.quieter()
-        with nullcontext() if quiet else overview.told():
-            outcome = run(experiment, record=record, on_progress=display)
-        overview.store_notes(outcome)
-    except KeyboardInterrupt as interruption:
-        if is_training:
-            print(overview.interruption_hint(), file=sys.stderr)  # noqa: T201  # for people, unlike the log
-        raise interruption.with_traceback(None) from None  # its frames only show this thread waiting
-    finally:
-        write(record.folder)
-    say(overview.summary(outcome))
-    return overview, outcome
+        return run(experiment, record=self.run, on_progress=display)
+
+    def say(self, text: str) -> None:
+        if not self.quiet:
+            print(fitted(text, sys.stdout), flush=True)  # noqa: T201  # for people, unlike the log
 
 
 def _choose_display(quiet: bool) -> Callable[[Any], None] | None:

@@ -13,13 +13,14 @@ from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import Validated
 from roleml.federated.evaluation_overview import EvaluationOverview
-from roleml.federated.overview import Overview, as_table
+from roleml.federated.overview import Overview
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.data import Data
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import score_sums, scores_of
 from roleml.runs.notes import Line
+from roleml.runs.result_lines import as_table
 from roleml.runs.statistics.result import Statistics
 
 

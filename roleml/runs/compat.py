@@ -62,9 +62,13 @@ class LossUnit:
 
     def converted(self, run: Run) -> Run:
         """Return the run with the losses in its final result converted to the regression target's unit."""
-        if self.factor == 1 or not isinstance(run.result, Mapping):
-            return run
-        return replace(run, result=_convert_losses(run.result, self.factor))
+        return replace(run, result=self.converted_result(run.result))
+
+    def converted_result(self, result: Any) -> Any:
+        """Return a stored result with its losses converted to the regression target's unit."""
+        if self.factor == 1 or not isinstance(result, Mapping):
+            return result
+        return _convert_losses(result, self.factor)
 
     def converted_entry(self, entry: Entry) -> Entry:
         """Return an entry of the metrics log with its losses converted to the regression target's unit."""

@@ -11,7 +11,6 @@ from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
-from roleml.runs.report.data import Reader
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
@@ -22,10 +21,13 @@ MOST_SETTINGS = 6
 def table(runs: Sequence[Run]) -> str:
     """Return the table of `roleml runs`, with a line for each run, and the reasons of failures below it."""
     rows = [["id", "folder", "state", "rounds", "best", "differs"]]
+    times = ["simulated"]
     for run, differs in zip(runs, _difference_cells(runs), strict=True):
-        rows.append([run.id, str(shown_path(run.folder)), run.state, *_progress_cells(run), differs])
+        rounds, best, simulated = _progress_cells(run)
+        rows.append([run.id, str(shown_path(run.folder)), run.state, rounds, best, differs])
+        times.append(simulated if run.is_virtual else "")
     if any(run.is_virtual for run in runs):
-        for row, cell in zip(rows, ["simulated", *map(_simulated_time_cell, runs)], strict=True):
+        for row, cell in zip(rows, times, strict=True):
             row.insert(-2, cell)
     reasons = [printable(f"{run.id}: {run.reason.splitlines()[0]}") for run in runs if run.reason]
     lines = align_columns([[printable(cell) for cell in row] for row in rows])
@@ -34,12 +36,12 @@ def table(runs: Sequence[Run]) -> str:
     return lines
 
 
-def _progress_cells(run: Run) -> tuple[str, str]:
-    """Return two table cells for a run: the number of rounds done, and its best score with the metric."""
+def _progress_cells(run: Run) -> tuple[str, str, str]:
+    """Return three table cells for a run: the rounds done, its best score, and its simulated time."""
     try:
         recorded = read_run(run.folder)
     except CommandError:
-        return "", "the record cannot be read"
+        return "", "the record cannot be read", "unknown"
     steps = [step for name in recorded.main for step in recorded.curves[name]]
     metric = recorded.ranking_metric()
     best = ""
@@ -49,17 +51,7 @@ def _progress_cells(run: Run) -> tuple[str, str]:
             best = f"{metric} {value.mean:.4g}"
     if recorded.gaps:
         best += " (the record has gaps)"
-    return f"{max(steps, default=0):.0f}", best
-
-
-def _simulated_time_cell(run: Run) -> str:
-    """Return the simulated time that a run has reached, as text, or "" for a run on the real clock."""
-    if not run.is_virtual:
-        return ""
-    try:
-        return Reader(run.folder).read().simulated
-    except (OSError, ValueError):
-        return "unknown"
+    return f"{max(steps, default=0):.0f}", best, recorded.simulated
 
 
 def _provenance(run: Run) -> dict[str, object]:

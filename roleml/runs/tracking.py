@@ -17,8 +17,8 @@ from roleml.library.recorder.mlflow import MLflowWriter, open_store
 from roleml.library.recorder.tensorboard import TensorBoardWriter
 from roleml.library.recorder.wandb import WandbWriter
 from roleml.runs.compare.differences import format_setting
-from roleml.runs.compare.recorded_run import Curves
 from roleml.runs.folder import RUN, RUNS
+from roleml.runs.reading.curves import Curves
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError

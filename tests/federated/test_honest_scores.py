@@ -17,7 +17,8 @@ from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.expansion import complete
 from roleml.experiments.validation import require_valid
 from roleml.federated.training import experiment_of
-from roleml.hub.at_user.downloads import result_lines
+from roleml.hub.at_user.fetched_result import report_lines
+from roleml.runs.reading.reader import Reader
 from tests.library.data.test_leaks import DAYS, ROWS, VISITS
 
 PATIENTS = VISITS.rename(columns={"key": "patient"}).reset_index(drop=True)
@@ -81,7 +82,7 @@ def test_the_result_of_a_submitted_run_has_each_note_of_its_devices_once():
     folder = train("mlp", ROWS, rounds=1).folder
     line = {"time": 1.0, "level": "WARNING", "logger": "roleml.data", "text": "a note"}
     (folder / "logs.jsonl").write_text("".join(json.dumps({**line, "actor": name}) + "\n" for name in "ab"))
-    assert result_lines(folder).count("warning: a note") == 1
+    assert report_lines(Reader(folder).read()).count("warning: a note") == 1
 
 
 def test_an_entrance_without_a_summary_logs_the_notes(caplog):

@@ -12,6 +12,7 @@ import pytest
 
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
+from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.options import STUDY
 from roleml.federated.loading import description_in
 from roleml.federated.overview import as_table, rounds_of
@@ -19,6 +20,7 @@ from roleml.federated.training import experiment_of
 from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.architectures import Architecture, Server
 from roleml.runs.folder import PREDICTOR
+from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 
 LINEAR = "sklearn.linear_model.SGDClassifier"
@@ -43,22 +45,12 @@ def lines(text: str, label: str) -> list[str]:
     return [line.removeprefix(label).strip() for line in text.splitlines() if line.startswith(f"{label} ")]
 
 
-def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = ()) -> Any:
-    run = SimpleNamespace(folder=Path(folder).absolute())
-    return SimpleNamespace(
-        result=result,
-        run=run,
-        warnings=warnings,
-        bytes_sent=0,
-        total_bytes=None,
-        metrics=[],
-        contributions={},
-        seconds=1.0,
-        real_seconds=None,
-        took="1.0 s",
-        why_separate="",
-        workers_note="",
-    )
+def outcome(result: Any = None, folder: str = "runs/r", warnings: Any = (), **options: Any) -> Outcome:
+    run = Run(Path(folder).absolute(), "id", state="complete", began="2026-01-01", result=result)
+    run.details["options"] = options
+    run.folder.mkdir(parents=True, exist_ok=True)
+    run.save()
+    return Outcome(result, 1.0, 0, 0, 0, 0, warnings=warnings, run=run)
 
 
 CHOICE = "; accuracy chooses the model"
@@ -189,7 +181,7 @@ def test_the_spread_is_that_of_the_main_metric_on_the_test_part(options: Any, wh
     names = {"clients.accuracy": 1.0, "clients.test_a": 2.0, "clients.test_accuracy": 3.0}
     ends = {"best": 2, "median": 1, "worst": 0}
     result = {f"{name}.{end}": value + more for name, value in names.items() for end, more in ends.items()}
-    found = lines(overview(**options).summary(outcome(result)), "clients")
+    found = lines(overview(**options).summary(outcome(names | result, **options)), "clients")
     assert found == [f"accuracy {where}: best 5.000, median 4.000, worst 3.000"]
 
 

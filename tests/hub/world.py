@@ -189,7 +189,7 @@ class World(contextlib.ExitStack):
 
     def result(self, number: int, user: str = "alice") -> Path:
         self.seen(number, lambda view: view.state == "finished", user)
-        return fetch(self.client(user), number, self.folder / "fetched" / str(number))[1]
+        return fetch(self.client(user), number, self.folder / "fetched" / str(number))[1].folder
 
     def until(self, condition: Callable[[], object]) -> None:
         end_s = time.monotonic() + DEADLINE_S

@@ -12,7 +12,7 @@ import pytest
 from roleml import federated
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.finding import runs_in
-from roleml.runs.report.data import Reader
+from roleml.runs.reading.reader import Reader
 from tests.programs import run_program
 from tests.released import studies
 

@@ -13,10 +13,11 @@ import pytest
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
+from roleml.runs.reading.curves import Curve, Values
+from roleml.runs.reading.digest import Digester, Span
+from roleml.runs.reading.reader import Run
+from roleml.runs.reading.scores import Scores, is_detail
 from roleml.runs.report import charts, page
-from roleml.runs.report.curves import Curve, Values, is_detail
-from roleml.runs.report.data import Run
-from roleml.runs.report.digest import Digester, Span
 from roleml.runs.report.result import Result, result_of
 from roleml.runs.report.summary import by_class, summary
 
@@ -76,7 +77,7 @@ def test_a_timeline_has_a_visible_bar_for_each_piece_of_the_busiest(monkeypatch:
 
 
 def test_neighbouring_steps_of_a_long_curve_become_their_mean(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("roleml.runs.report.curves.MOST_POINTS", 4)
+    monkeypatch.setattr("roleml.runs.reading.curves.MOST_POINTS", 4)
     values = Values()
     for step in range(4, 8):
         values.add("a", step, 10.0 * step)
@@ -94,13 +95,13 @@ def test_neighbouring_steps_of_a_long_curve_become_their_mean(monkeypatch: pytes
 def test_the_ninth_actor_turns_the_lines_into_their_mean() -> None:
     values = Values()
     for actor in range(8):
-        values.add(f"c{actor}", None, actor)
+        values.add(f"c{actor}", 1, actor)
     assert (len(values.curve("r", "x").series), values.curve("r", "x").last, values.repeated) == (
         8,
         None,
         False,
     )
-    values.add("c8", None, 8)
+    values.add("c8", 1, 8)
     assert values.curve("r", "x").series == {"mean of 9": [(1, 4)]}
 
 
@@ -194,7 +195,9 @@ def test_a_log_shows_its_last_lines(monkeypatch: pytest.MonkeyPatch, most: int, 
 def test_only_a_live_page_has_a_bar_and_a_result_has_the_worst_client() -> None:
     run = replace(EMPTY, entries=[Entry(1, A, 1, {"steps": 4, "loss": 1.0})])
     values = {"f1": 0.5, "f1.q1": 0.4, "f1.worst": 0.25, "f1.count": 3, "loss": "nan", "name": "text"}
-    live, ended = (summary(run, Result("Title", {"here": values}), live=each) for each in (True, False))
+    live, ended = (
+        summary(run, Result("Title", {"here": Scores.of(values)}), live=each) for each in (True, False)
+    )
     assert (re.findall("width:([^%]+)", live), "width" in ended) == (["25.0"], False)
     assert words(ended).endswith("step 1/4 duration 0:10 1 actor Title here 0.5 f1 worst of 3: 0.25 nan loss")
 
@@ -213,7 +216,7 @@ def test_classes_have_a_matrix_of_shares_and_a_row_each(monkeypatch: pytest.Monk
         "per_class": {"f1": ["a"]},
         "val_per_class": [[1]],
     }
-    result = Result("", {"here": values, "there": wrong})
+    result = Result("", {"here": Scores.of(values), "there": Scores.of(wrong)})
     monkeypatch.setattr("roleml.runs.report.summary.MOST_CLASSES", 2)
     html = by_class(result)
     assert re.findall(r"--share:(\d+)", html) == ["75", "25", "0", "0"]
@@ -227,7 +230,7 @@ def test_classes_have_a_matrix_of_shares_and_a_row_each(monkeypatch: pytest.Monk
 def test_without_a_chosen_model_the_last_step_is_the_result(complete: bool, title: str) -> None:
     entries = [Entry(n, A, n, {"loss": 1 / n}) for n in (1, 2)]
     result = result_of(replace(EMPTY, entries=entries, complete=complete))
-    assert (result.title, result.groups["logged by trainer"]) == (title, {"loss": 0.5})
+    assert (result.title, result.groups["logged by trainer"]) == (title, Scores.of({"loss": 0.5}))
 
 
 def test_callers_come_first_and_each_role_lists_what_it_calls_and_hears() -> None:

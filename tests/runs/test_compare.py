@@ -16,8 +16,9 @@ from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Comparison, Group, Value, compare
 from roleml.runs.compare.differences import differences
-from roleml.runs.compare.recorded_run import Curves, find_runs, read_run
+from roleml.runs.compare.recorded_run import find_runs, name_curves, read_run
 from roleml.runs.compare.table import ComparisonTable, to_latex, to_text
+from roleml.runs.reading.curves import Curves
 from roleml.runs.run import Run
 from roleml.shared.yaml_files import save_yaml
 
@@ -221,7 +222,7 @@ def test_steps_that_are_repeated_replace_the_earlier_ones() -> None:
     curves, server = Curves(), rml.RoleInstanceID("server", "own")
     for step, loss in ((1, 9.0), (2, 8.0), (3, 7.0), (2, 5.0), (2, 3.0)):
         curves.add(Entry(0, server, step, {"loss": loss}))
-    assert curves.means()[0]["loss"] == {1: 9.0, 2: 4.0}
+    assert name_curves(curves)[0]["loss"] == {1: 9.0, 2: 4.0}
 
 
 def test_a_continued_run_has_only_its_last_test() -> None:
@@ -230,7 +231,7 @@ def test_a_continued_run_has_only_its_last_test() -> None:
         curves.add(Entry(0, server, begin, {"steps": end, "participants": []}))
         curves.add(Entry(0, server, end, {"val_loss": 1.0}))
         curves.add(Entry(0, server, end, {"test_loss": 1 / end, "chosen_step": end}))
-    found, _ = curves.means()
+    found, _ = name_curves(curves)
     assert (found["test_loss"], found["val_loss"]) == ({4: 0.25}, {2: 1.0, 4: 1.0})
 
 

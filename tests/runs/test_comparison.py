@@ -11,7 +11,8 @@ import pytest
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.runs.compare.comparison import Group, Value, compare
-from roleml.runs.compare.recorded_run import Curves, RecordedRun
+from roleml.runs.compare.recorded_run import RecordedRun, name_curves
+from roleml.runs.reading.curves import Curves
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.ranking import best_of
@@ -143,7 +144,7 @@ def test_the_main_metrics_begin_with_the_test_and_have_no_details() -> None:
     curves = Curves()
     names = ["loss", "loss.worst", "seconds", "clients.test_loss", "test_loss"]
     curves.add(Entry(0, RoleInstanceID("s", "x"), 1, dict.fromkeys(names, 1.0)))
-    assert curves.means()[1] == ["test_loss", "clients.test_loss", "loss"]
+    assert name_curves(curves)[1] == ["test_loss", "clients.test_loss", "loss"]
 
 
 def test_a_run_without_the_option_architecture_had_a_server() -> None:

@@ -9,13 +9,14 @@ import pytest
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
-from roleml.runs.report.curves import MOST_DRAWN, MOST_POINTS, Curve, Values, in_order, is_detail, with_bands
-from roleml.runs.report.digest import LATE_S, Digester, Share, Span
+from roleml.runs.reading.curves import MOST_DRAWN, MOST_POINTS, Curve, Values, in_order, with_bands
+from roleml.runs.reading.digest import LATE_S, Digester, Share, Span
+from roleml.runs.reading.scores import is_detail
 
 SERVER, CLIENT = RoleInstanceID("s", "boss"), RoleInstanceID("c", "hand")
 
 
-def curve(*values: tuple[str, float | None, float]) -> Curve:
+def curve(*values: tuple[str, float, float]) -> Curve:
     collected = Values()
     for each in values:
         collected.add(*each)
@@ -35,7 +36,10 @@ def logged(step: int, **values: Any) -> Entry:
 
 
 def test_values_without_steps_are_counted_for_each_actor() -> None:
-    found = curve(("a", None, 5), ("b", None, 6), ("a", None, 7))
+    entries = [
+        Entry(0, RoleInstanceID(actor, "role"), None, {"loss": loss}) for loss, actor in enumerate("aba", 5)
+    ]
+    (found,) = Digester().add(entries).curves
     assert found == Curve("role", "loss", {"a": [(1, 5), (2, 7)], "b": [(1, 6)]})
 
 

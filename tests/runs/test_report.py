@@ -15,8 +15,8 @@ from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.recording import Recording
 from roleml.library.recorder.writers import Writers
+from roleml.runs.reading.reader import Link, Run, Span, in_order
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS
-from roleml.runs.report.data import Link, Run, Span, in_order
 from roleml.runs.report.page import html, write
 from tests.actors import DEADLINE_S, Actors, at, in_thread
 

@@ -15,9 +15,9 @@ from roleml.cli.main import main
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.record import Record
-from roleml.runs.report.curves import MOST_POINTS
-from roleml.runs.report.data import Reader
-from roleml.runs.report.digest import Digester
+from roleml.runs.reading.curves import MOST_POINTS
+from roleml.runs.reading.digest import Digester
+from roleml.runs.reading.reader import Reader
 from roleml.runs.report.page import html
 from roleml.runs.run import Run
 from tests.actors import at

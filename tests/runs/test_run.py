@@ -20,7 +20,7 @@ from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.compare.table import to_text
 from roleml.runs.finding import find_folder, runs_in
-from roleml.runs.report.data import Reader
+from roleml.runs.reading.reader import Reader
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.programs import Program

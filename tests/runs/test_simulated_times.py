@@ -13,7 +13,7 @@ from roleml import runs
 from roleml.cli.main import main
 from roleml.library.recorder.logs import LogFile, LogLine
 from roleml.runs.log_times import log_time
-from roleml.runs.report.data import Reader
+from roleml.runs.reading.reader import Reader
 from roleml.runs.report.page import html
 from roleml.runs.run import Run
 from roleml.runs.tracking import tracked

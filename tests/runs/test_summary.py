@@ -13,7 +13,8 @@ import pytest
 from roleml.core.context import RoleInstanceID
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
-from roleml.runs.report.data import Link, Run
+from roleml.runs.reading.reader import Link, Run
+from roleml.runs.reading.scores import Scores
 from roleml.runs.report.summary import by_class, summary
 from roleml.runs.run import Run as Description
 
@@ -21,7 +22,7 @@ RUN = Run(Path("study"), [], {}, 1e9, 1e9 + 61, None)
 
 
 def result(**values: Any) -> Any:
-    return SimpleNamespace(step=None, title="Result", note="", groups={"tested": values})
+    return SimpleNamespace(step=None, title="Result", note="", groups={"tested": Scores.of(values)})
 
 
 def words(html: str) -> str:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
     from roleml.hub.at_user.watching import Say
     from roleml.hub.common.submission import Submission
+    from roleml.runs.reading.reader import Run as StoredRun
 
 
 #: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
@@ -147,19 +148,17 @@ def run_key(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def say_result(folder: Path) -> None:
+def say_result(run: StoredRun) -> None:
     """Print the result of a downloaded run. A training or a test gets the summary of a simulation."""
-    from roleml.hub.at_user.downloads import result_lines
+    from roleml.hub.at_user.fetched_result import report_lines, summary_lines
     from roleml.runs.options import OPTIONS
-    from roleml.runs.run import Run
+    from roleml.runs.result_lines import as_table
 
-    run = Run.read(folder)
-    if run.details.get(OPTIONS, {}).keys().isdisjoint(("model", "test_only")):
-        say(*result_lines(folder))
+    assert run.description is not None
+    if run.description.details.get(OPTIONS, {}).keys().isdisjoint(("model", "test_only")):
+        say(*report_lines(run))
         return
-    from roleml.federated.site_summary import summarise_site_run  # needs NumPy
-
-    for line in summarise_site_run(run).splitlines():
+    for line in as_table(summary_lines(run)).splitlines():
         say(line)
 
 
@@ -167,12 +166,13 @@ def _watch_until_result(client: HubClient, number: int) -> int:
     """Show the progress of a run, and then its result. Return the exit code."""
     from roleml.hub.at_user.downloads import REPORTED, RunCopy
     from roleml.hub.at_user.watching import watch
+    from roleml.runs.reading.reader import Reader
 
     view = watch(client, number, say)
     while view.state == "finished":
         with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):
             if RunCopy(client, number, Path(folder), REPORTED).update(view):
-                say_result(Path(folder))
+                say_result(Reader(Path(folder)).read())
             break
         view = watch(client, number, say)  # it returns when the hub is back
     if view.hosts:

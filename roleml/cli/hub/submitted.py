@@ -68,15 +68,16 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
-        view, folder = fetch(client, arguments.number, arguments.output)
+        view, stored = fetch(client, arguments.number, arguments.output)
+    folder = stored.folder
     if view.state == "finished":
-        say_result(folder)
+        say_result(stored)
     else:
         has_model = BEST_SO_FAR in Run.read(folder).details
         position = "with a model" if has_model else view.position or "no steps"
         say(f"run {view.number} has not finished: {view.state}, {position}")
         if has_model:
-            say_result(folder)
+            say_result(stored)
         for each in view.warnings:
             say(f"warning: {each}")
     print(folder)

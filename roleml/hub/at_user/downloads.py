@@ -8,24 +8,18 @@ from collections.abc import Collection, Iterable
 from contextlib import nullcontext
 from pathlib import Path
 
-from roleml.experiments.outcome import Outcome
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
 from roleml.library.caveats import Caveat
-from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
-from roleml.runs.baselines import baselines_in
-from roleml.runs.folder import OUTCOME, RUN, RUNS
+from roleml.runs.folder import RUN, RUNS
 from roleml.runs.notes import Line, RunNotes, add_notes
-from roleml.runs.pages.charts import number as shown
 from roleml.runs.place import FAILED_SITES
-from roleml.runs.report.curves import is_detail
-from roleml.runs.report.data import Reader
-from roleml.runs.report.page import write
-from roleml.runs.report.result import result_of
+from roleml.runs.reading.reader import Run as StoredRun
+from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
@@ -34,8 +28,6 @@ _STATES: dict[str, State] = {"stopped": "interrupted", "failed": "failed"}
 
 #: the suffixes of the files that a report is made of
 REPORTED = (".json", ".jsonl", ".yaml")
-#: the devices' warnings about their data, such as the notes on leaks, that stand below a result
-_MOST_OF_DATA = 10
 #: the different warnings in the logs that `RunWarnings` returns
 _MOST_LOGGED = 20
 _MORE = "further warnings are only in the run's log: roleml fetch, and then roleml logs"
@@ -127,15 +119,15 @@ class RunWarnings:
         self._copy.update(view)
         lines = []
         for text in (_format_warning(line) for line in self._reader.new() if line.is_warning):
-            if _without_round(text) not in self._logged and len(self._logged) <= _MOST_LOGGED:
-                self._logged.add(_without_round(text))
+            if without_round(text) not in self._logged and len(self._logged) <= _MOST_LOGGED:
+                self._logged.add(without_round(text))
                 lines.append(text if len(self._logged) <= _MOST_LOGGED else _MORE)
         lines += [f"warning: {each}" for each in view.warnings if each not in self._of_hub]
         self._of_hub = view.warnings
         return lines
 
 
-def _without_round(warning: str) -> str:
+def without_round(warning: str) -> str:
     """Remove the number of the round from a warning, so that its repetitions in later rounds are equal."""
     return re.sub(r"\bround \d+", "round", warning)
 
@@ -152,9 +144,10 @@ def fetch(
     folder: Path | None = None,
     notes: Iterable[Line] = (),
     caveats: Iterable[Caveat] = (),
-) -> tuple[RunView, Path]:
-    """Download a run with its report, by default to `runs/hub-NUMBER-NAME`. It may be there already.
+) -> tuple[RunView, StoredRun]:
+    """Download a run, by default to `runs/hub-NUMBER-NAME`, read it, and write its report.
 
+    The run may be there already.
     `notes` and `caveats` are the submitter's, which a hub of an earlier release does not keep.
 
     Raises:
@@ -178,53 +171,6 @@ def fetch(
     RunCopy(client, number, folder).update(view)
     unsent = () if view.notes else caveats
     add_notes(folder, [*earlier.lines, *notes], [*earlier.caveats, *unsent])
-    write(folder)
-    return view, folder
-
-
-def stored_outcome(run: Run) -> Outcome:
-    """Read the outcome of a downloaded run. A stopped run has only the result of its best model."""
-    metrics = []
-    if (run.folder / RECORD).exists():
-        metrics = [entry.to_row() for entry in RecordReader(run.folder / RECORD).new()]
-    stored = {}
-    if (run.folder / OUTCOME).exists():
-        stored = json.loads((run.folder / OUTCOME).read_bytes())
-    totals = {
-        key: stored.get(key, 0) for key in ("seconds", "actors", "roles", "bytes_sent", "messages_sent")
-    }
-    return Outcome(stored.get("result", run.result), **totals, metrics=metrics, run=run)
-
-
-def result_lines(folder: Path) -> list[str]:
-    """Return the result of a run as its report begins with it, or else the figures of its study."""
-    run = Reader(folder).read()
-    if run.statistics:
-        return repr(run.statistics).splitlines()
-    result = result_of(run)
-    lines = []
-    for caption, values in result.groups.items():
-        numbers = []
-        for name, value in values.items():
-            counts_clients = name.endswith(".count") and name.removesuffix(".count") in values
-            if isinstance(value, int | float) and not is_detail(name, values) and not counts_clients:
-                numbers.append(f"{name} {shown(value)}")
-        if numbers:
-            lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")
-    baselines = baselines_in(run.description and run.description.result)
-    if baselines:
-        lines += [baselines.verdict, *baselines.lines()]
-    if lines:
-        lines.insert(0, result.title)
-    return [*lines, *(f"warning: {text}" for text in result_warnings(folder))]
-
-
-def result_warnings(folder: Path) -> list[str]:
-    """Return the warnings that belong below a fetched run's result: the server's, and those about data."""
-    run = Reader(folder).read()
-    about_data = [line.text for line in run.logs if line.is_warning and line.logger == "roleml.data"]
-    about_data = list(dict.fromkeys(about_data))[:_MOST_OF_DATA]
-    repetitions: dict[str, list[str]] = {}
-    for text in dict.fromkeys([*map(plain_error, run.warnings), *about_data]):
-        repetitions.setdefault(_without_round(text), []).append(text)
-    return [first + " (also in later rounds)" * bool(later) for first, *later in repetitions.values()]
+    stored = StoredRun.read(folder)
+    write_page(stored)
+    return view, stored

@@ -18,7 +18,7 @@ from roleml.experiments.short_form.stored_model import omitted_reader_warnings
 from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
-from roleml.hub.at_user.downloads import RunCopy, stored_outcome
+from roleml.hub.at_user.downloads import RunCopy
 from roleml.hub.at_user.obstacles import expected_obstacles
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, last_simulation, survey_submission
@@ -38,7 +38,7 @@ from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
-from roleml.runs.run import Run
+from roleml.runs.reading.reader import Reader
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
 
@@ -206,7 +206,7 @@ class Preparation:
             return None
         with tempfile.TemporaryDirectory() as folder:
             RunCopy(client, number, Path(folder), [".json"]).update(self.first_run)
-            return stored_outcome(Run.read(Path(folder))).result or {}
+            return Reader(Path(folder)).read().returned or {}
 
 
 def _submission_unless_no_sample(draft: Draft) -> Submission | None:

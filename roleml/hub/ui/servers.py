@@ -30,7 +30,7 @@ from roleml.hub.ui.owner_pages import code_page, confirmation_page, site_page, t
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.lock import locked
 from roleml.runs.pages.frame import POLICY
-from roleml.runs.report.data import Reader
+from roleml.runs.reading.reader import Reader
 from roleml.runs.report.page import html
 from roleml.shared.usage import CommandError
 

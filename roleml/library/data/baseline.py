@@ -83,6 +83,14 @@ def rare_classes(data: Data) -> dict[str, float]:
     return {data.schema.classes[label]: share for label, share in rare_shares(counts).items()}
 
 
+def absent_classes(data: Data, part: str) -> tuple[str, ...]:
+    """Return the classes that have samples for training, and none in a split such as "test"."""
+    if data.schema.task != "classification" or not data.size(part):
+        return ()
+    trained, tested = (_count_per_class(data, data.targets.y[data.indices(name)]) for name in ("train", part))
+    return tuple(data.schema.classes[label] for label in np.flatnonzero((trained > 0) & (tested == 0)))
+
+
 def rare_shares(counts: Array) -> dict[int, float]:
     """Return the share of each rare class by its number, the rarest first, given each class's `counts`."""
     shares = counts / max(counts.sum(), 1)

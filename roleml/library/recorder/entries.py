@@ -26,6 +26,8 @@ TOTAL_SAMPLES = "total_samples"
 TOTALS = (TOTAL_BYTES, TOTAL_SECONDS, TOTAL_SAMPLES)
 #: The actor with the worst value of each metric of an entry, by the metric's name.
 WORST_CLIENTS = "worst_clients"
+#: The actors of the clients that have not answered the test whose scores an entry has.
+UNTESTED = "untested"
 #: Numbers about the work itself, which say nothing about its quality.
 OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", *TOTALS)
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.

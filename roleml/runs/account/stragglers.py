@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.stored import StoredAccount, actor_of
-from roleml.runs.notes import RunNotes
 from roleml.shared.accounting.notes import QUEUED
 from roleml.shared.units import counted, precise_duration
 
@@ -110,11 +108,3 @@ def _main_causes(by_phase: Mapping[str, float]) -> str:
     return ", ".join(
         f"{precise_duration(seconds)} {phase}" for phase, seconds in longest if seconds >= least_s
     )
-
-
-def slowest_in(folder: Path) -> str:
-    """Return the `slowest_line` of a stored run, with the user's names for the clients."""
-    try:
-        return slowest_line(StoredAccount.read(folder), RunNotes.read(folder).name_of)
-    except (OSError, ValueError) as error:  # the run's other results are still worth a summary
-        return f"unknown: {error}"

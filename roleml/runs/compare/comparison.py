@@ -259,6 +259,7 @@ def compare(
         if client_metrics:
             warnings.append(f"the row of {folder} has {client_metrics}, which its clients measured")
     warnings += _mixed_clock_warnings(runs)
+    warnings += _caveat_warnings(runs)
 
     groups = _sort_groups(groups)
     curves = main_curves(runs)
@@ -524,6 +525,12 @@ def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     if len(by_seed) > 1 and len(numbers) == 1 and not group.runs[0].is_virtual:
         ids = [each for same in by_seed.values() for each in same]
         yield f"the runs {', '.join(ids)} have other seeds, and the same numbers: their seed has no effect"
+
+
+def _caveat_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:
+    """Yield a warning for each caveat, with the runs that have it."""
+    for caveat in dict.fromkeys(caveat for run in runs for caveat in run.caveats):
+        yield f"in {some_of([run.folder.name for run in runs if caveat in run.caveats])}, {caveat}"
 
 
 def _mixed_clock_warnings(runs: Sequence[RecordedRun]) -> Iterator[str]:

@@ -8,28 +8,25 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.library.caveats import Caveat
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
     OF_THE_WORK,
-    PARTICIPANTS,
     RECORD,
-    Entry,
-    RecordReader,
-    leading_role,
 )
-from roleml.library.recorder.record import gaps_of
 from roleml.library.rounds.metrics import MODES, OWN, Mode, for_model, mode_of
 from roleml.library.rounds.stopping import Goal
-from roleml.runs.compat import LossUnit
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.natural_order import in_order
 from roleml.runs.privacy import MODEL_EPSILON
+from roleml.runs.reading.curves import Curves
+from roleml.runs.reading.reader import Reader
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.usage import CommandError
 
-__all__ = ["CONFIG", "OUTCOME", "Curves", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
+__all__ = ["CONFIG", "OUTCOME", "RecordedRun", "find_runs", "is_test", "is_validation", "read_run"]
 
 
 #: The values of a metric by step. A step without a finite value has NaN.
@@ -53,6 +50,9 @@ class RecordedRun:
     #: the role whose metrics have names without a role, and True if its steps are rounds
     role: str = ""
     in_rounds: bool = False
+    caveats: Sequence[Caveat] = ()
+    #: the duration as text, if the run has the virtual clock
+    simulated: str = ""
 
     @property
     def fault(self) -> str | None:
@@ -151,21 +151,19 @@ def find_runs(paths: Iterable[Path]) -> list[Path]:
 
 def read_run(folder: Path) -> RecordedRun:
     """Read a run's metadata and metric curves from its folder. Raises CommandError if a file is damaged."""
-    run = Run.read(folder)
-    collector = Curves()
-    unit = LossUnit(run)
     try:
-        if (folder / RECORD).exists():
-            for entry in RecordReader(folder / RECORD).new():
-                collector.add(unit.converted_entry(entry))
+        stored = Reader(folder, for_comparison=True).read()
     except (OSError, ValueError) as error:
         raise CommandError(str(error), of=error) from error
-    curves, main = collector.means()
-    run = unit.converted(run)
+    run = stored.description
+    collector = stored.digest.exact_curves
+    assert run is not None
+    assert collector is not None
     role = collector.role
+    curves, main = name_curves(collector)
     result = run.result if isinstance(run.result, Mapping) else {}
     returned = {
-        name: float(value) if name == MODEL_EPSILON else _finite_mean([float(value)])
+        name: float(value) if name == MODEL_EPSILON or math.isfinite(float(value)) else math.nan
         for name, value in result.items()
         if isinstance(value, float) or value in ("nan", "inf", "-inf")
     }
@@ -180,7 +178,18 @@ def read_run(folder: Path) -> RecordedRun:
         main = [*only_in_result, *logged]
     else:
         main = [*logged, *only_in_result]
-    return RecordedRun(folder, run.settings, curves, main, run, gaps_of(folder), role, collector.in_rounds)
+    return RecordedRun(
+        folder,
+        run.settings,
+        curves,
+        main,
+        run,
+        stored.gaps,
+        role,
+        collector.in_rounds,
+        stored.caveats,
+        stored.simulated,
+    )
 
 
 def _curve_contains(curve: Curve, value: float) -> bool:
@@ -190,116 +199,20 @@ def _curve_contains(curve: Curve, value: float) -> bool:
     )
 
 
-class Curves:
-    """A collector of logged metrics, which averages each role's values at each step over its actors.
+def name_curves(collector: Curves) -> tuple[dict[str, Curve], list[str]]:
+    """Return the collected curves by name, and the metrics to show, test scores first.
 
-    If an actor goes back to an earlier step, as after a restart or a second command, its new values replace
-    those from that step on. A mean of both would belong to no model.
+    A curve's name is `role.metric`. The curves of the leading role also have the name `metric`.
     """
-
-    def __init__(self) -> None:
-        """Start without any metrics. `add` collects the entries of a run's metrics log."""
-        #: by role and metric, actor, and step; the steps ascend
-        self._values: dict[tuple[str, str], dict[str, dict[float, list[float]]]] = {}
-        #: the names in the last test of a chosen model, by its source
-        self._tested: dict[tuple[str, str], list[str]] = {}
-        self._actors: dict[str, dict[str, int]] = {}
-        self._in_rounds: set[str] = set()
-
-    @property
-    def role(self) -> str:
-        """The name of the role whose metrics represent the whole run, usually the coordinator."""
-        return leading_role(self._actors, self._in_rounds)
-
-    @property
-    def in_rounds(self) -> bool:
-        """True if the steps of the run's main metrics are federated rounds, which log their participants."""
-        return self.role in self._in_rounds
-
-    def add(self, entry: Entry) -> None:
-        """Collect the numbers in an entry of the metrics log. Without a step, its position is the step."""
-        actor, role = entry.source
-        entry_counts = self._actors.setdefault(role, {})
-        entry_counts[actor] = entry_counts.get(actor, 0) + 1
-        if PARTICIPANTS in entry.values:
-            self._in_rounds.add(role)
-        if entry.step_number is None:
-            step = float(entry_counts[actor])
-        else:
-            step = entry.step_number
-        if entry.begins_rounds:
-            self._discard_superseded(actor, role, step)
-        if CHOSEN_STEP in entry.values:
-            self._tested[actor, role] = list(entry.values)
-        for name, value in entry.numbers():
-            steps = self._values.setdefault((role, name), {}).setdefault(actor, {})
-            if _drop_after(steps, step):
-                steps.pop(step, None)
-            steps.setdefault(step, []).append(value)
-
-    def _discard_superseded(self, actor: str, role: str, step: float) -> None:
-        """Forget what an actor's role logged after `step`, and its final test, when rounds restart."""
-        tested = self._tested.pop((actor, role), ())
-        for (owner, name), actors in self._values.items():
-            if owner == role and actor in actors:
-                _drop_after(actors[actor], -math.inf if name in tested else step)
-
-    def _mean_curves(self) -> dict[tuple[str, str], Curve]:
-        """Return the curve of each (role, metric), with the values at each step averaged over the actors."""
-        means: dict[tuple[str, str], Curve] = {}
-        for key, actors in self._values.items():
-            values: dict[float, list[float]] = {}
-            for steps in actors.values():
-                for step, actor_values in steps.items():
-                    values.setdefault(step, []).extend(actor_values)
-            if values:
-                means[key] = {step: _finite_mean(values[step]) for step in sorted(values)}
-        return means
-
-    def steps(self) -> Iterator[tuple[str, float, dict[str, float]]]:
-        """Yield (role, step, metrics) in sorted order, with each metric averaged over the role's actors."""
-        rows: dict[tuple[str, float], dict[str, float]] = {}
-        for (role, name), curve in self._mean_curves().items():
-            for step, mean in curve.items():
-                rows.setdefault((role, step), {})[name] = mean
-        return ((role, step, rows[role, step]) for role, step in sorted(rows))
-
-    def means(self) -> tuple[dict[str, Curve], list[str]]:
-        """Return all curves averaged over actors, and the metrics to show, test scores first.
-
-        A curve's key is `role.metric`. The main role's curves, usually the coordinator's, also have the key
-        `metric`.
-        """
-        means = self._mean_curves()
-        curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
-        leading = self.role
-        main = [name for role, name in means if role == leading]
-        curves |= {name: curves[f"{leading}.{name}"] for name in main}
-        shown = [
-            name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)
-        ]
-        # the curves of the clients' own models rank no runs, and have no column of their own
-        shown = [name for name in shown if is_test(name) or not _is_own_curve(name, main)]
-        return curves, sorted(shown, key=lambda name: (not name.startswith("test_"), not is_test(name)))
-
-
-def _drop_after(steps: dict[float, Any], step: float) -> bool:
-    """Remove the entries after `step` from a dict with ascending keys.
-
-    Return True if any existed.
-    """
-    before = len(steps)
-    while steps and next(reversed(steps)) > step:
-        steps.popitem()
-    return len(steps) < before
-
-
-def _finite_mean(values: Iterable[float]) -> float:
-    """Return the mean of the values that are finite, or NaN."""
-    finite = [value for value in values if math.isfinite(value)]
-    if finite:
-        return sum(finite) / len(finite)
-    return math.nan
+    means = collector.means()
+    leading = collector.role
+    curves = {f"{role}.{name}": curve for (role, name), curve in means.items()}
+    main = [name for role, name in means if role == leading]
+    curves |= {name: curves[f"{leading}.{name}"] for name in main}
+    shown = [name for name in main if name not in (*OF_THE_WORK, CHOSEN_STEP) and not _is_detail(name, main)]
+    # the curves of the clients' own models rank no runs, and have no column of their own
+    shown = [name for name in shown if is_test(name) or not _is_own_curve(name, main)]
+    return curves, sorted(shown, key=lambda name: (not name.startswith("test_"), not is_test(name)))
 
 
 def _configured_goals(config: Any) -> Iterator[Goal]:

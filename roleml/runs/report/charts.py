@@ -18,7 +18,7 @@ from roleml.runs.pages.charts import (
     text,
     tick_labels,
 )
-from roleml.runs.report.digest import MOST_BARS, Span
+from roleml.runs.reading.digest import MOST_BARS, Span
 from roleml.shared.printable import printable
 from roleml.shared.units import unit_for
 

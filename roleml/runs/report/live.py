@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any
 
 from roleml.runs.pages.frame import POLICY
-from roleml.runs.report.data import Reader
+from roleml.runs.reading.reader import Reader
 from roleml.runs.report.page import html
 
 #: The time that pages have to fetch the last state, when the run has ended. Nobody waits for a closed page.

@@ -11,14 +11,13 @@ from typing import Any
 
 from roleml.library.recorder.entries import OF_THE_WORK, TOTALS
 from roleml.library.recorder.logs import LOGS, LogLine
-from roleml.runs.baselines import baselines_in
 from roleml.runs.folder import PAGE
 from roleml.runs.log_times import log_time
 from roleml.runs.pages.charts import curve, number, table, text
 from roleml.runs.pages.frame import POLICY, html_document, live_part
+from roleml.runs.reading.reader import Curve, Reader, Run, in_order
 from roleml.runs.report.architecture import architecture_html
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
-from roleml.runs.report.data import Curve, Reader, Run, in_order
 from roleml.runs.report.result import result_of
 from roleml.runs.report.summary import by_class, summary
 from roleml.runs.report.time_spent import slowest_first, time_spent_html, timeline_html
@@ -28,7 +27,7 @@ from roleml.shared.printable import printable
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import SECOND, TimeUnit, ago, size, unit_for
 
-__all__ = ["PAGE", "POLICY", "html", "write"]
+__all__ = ["PAGE", "POLICY", "html", "write", "write_page"]
 
 MOST_CURVES = 12
 MOST_LINKS = 10
@@ -47,8 +46,12 @@ def write(folder: Path, file: Path | None = None) -> Path:
     Raises:
         OSError, ValueError: see `Reader.read`.
     """
-    page = file or folder / PAGE
-    run = Reader(folder).read()
+    return write_page(Reader(folder).read(), file)
+
+
+def write_page(run: Run, file: Path | None = None) -> Path:
+    """Write the report of a run that has been read already: see `write`."""
+    page = file or run.folder / PAGE
     if run.statistics:
         replace(run.statistics, folder=page.parent).write()
     replace_text(page, html(run))
@@ -97,7 +100,7 @@ def _section(title: str, body: str) -> str:
 
 def _baselines_html(run: Run) -> str:
     """Render the table that compares the run with local-only and pooled training, or "" without those."""
-    baselines = baselines_in(run.description and run.description.result)
+    baselines = run.result.baselines
     if baselines is None:
         return ""
     note = (

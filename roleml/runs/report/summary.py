@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
 from roleml.library.recorder.progress import clock
 from roleml.library.recorder.record import NOT_WHOLE
-from roleml.library.rounds.metrics import CLIENTS, MEAN_MODEL
+from roleml.library.rounds.metrics import MEAN_MODEL
 from roleml.runs.notes import STORED_LABELS, RunNotes
 from roleml.runs.pages.charts import lines, number, table, text
-from roleml.runs.privacy import guarantee_in
-from roleml.runs.report.curves import is_detail
-from roleml.runs.report.data import Run
+from roleml.runs.reading.reader import Run
+from roleml.runs.reading.result import RunResult
+from roleml.runs.reading.scores import Scores
 from roleml.runs.report.result import Result
 from roleml.runs.report.subject import subject_of
-from roleml.shared.intervals import ENDS
+from roleml.runs.result_lines import caveat_lines, participation_lines
 from roleml.shared.units import counted, duration, size
 
 MOST_TILES = 8
@@ -67,16 +67,13 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         parts.append(_alarm("The run was interrupted", reason))
     if run.gaps:
         parts.append(_alarm("The record is not whole", "\n".join(run.gaps)))
-    worst_actors = run.digest.worst_clients.at(result.step)
-    worst_clients = {metric: run.notes.name_of(actor) for metric, actor in worst_actors.items()}
     notes = _with_data_warnings(run)
     return "".join(
         [
             *parts,
-            _result_html(result, worst_clients),
-            *(f'<p class="bad">caveat: {text(str(caveat))}</p>' for caveat in run.caveats),
+            _result_html(result),
             _privacy_html(run),
-            _notes_html(notes),
+            _notes_html(run.result, notes),
             _warnings_html(run, notes),
         ]
     )
@@ -107,9 +104,8 @@ def _duration_texts(run: Run, *, live: bool) -> list[str]:
 
 def _privacy_html(run: Run) -> str:
     """Render the combined differential-privacy guarantee of a run and those it started from, if any."""
-    if run.description is None:
-        return ""
-    guarantee = guarantee_in(run.description)
+    privacy = run.result.privacy
+    guarantee = privacy.total if privacy else None
     if guarantee is None:
         return ""
     sentence = f"{str(guarantee)[0].upper()}{str(guarantee)[1:]}."
@@ -123,11 +119,11 @@ def _alarm(title: str, reason: str) -> str:
     return f'<div class="alarm"><h2>{title}</h2><pre>{lines(reason)}</pre></div>'
 
 
-def _result_html(result: Result, worst_clients: Mapping[str, str]) -> str:
+def _result_html(result: Result) -> str:
     """Render the headline metrics of a run as groups of tiles, or "" if there are none."""
     groups = []
-    for caption, values in result.groups.items():
-        tiles = list(_tiles(values, worst_clients))[:MOST_TILES]
+    for caption, scores in result.groups.items():
+        tiles = list(_tiles(scores))[:MOST_TILES]
         if tiles:
             groups.append(f'<div><h3>{text(caption)}</h3><ul class="facts">{"".join(tiles)}</ul></div>')
     note = ""
@@ -138,35 +134,18 @@ def _result_html(result: Result, worst_clients: Mapping[str, str]) -> str:
     return f'<h2>{text(result.title)}</h2><div class="result">{"".join(groups)}</div>{note}'
 
 
-def _tiles(values: Mapping[str, Any], worst_clients: Mapping[str, str]) -> Iterable[str]:
-    """Yield an HTML tile for each numeric metric, with its confidence interval and worst client, if known.
-
-    `worst_clients` has the name of that client by metric.
-    """
-    for name, value in values.items():
-        if _format_metric(value) and not is_detail(name, values):
-            worst = _format_metric(values.get(f"{name}.worst"))
-            count = _format_metric(values.get(f"{name}.count"))
-            spread = ""
-            worst_client = worst_clients.get(name) or worst_clients.get(CLIENTS + name)
-            if worst and worst_client:
-                worst += f" ({text(worst_client)})"
-            if worst:
-                spread = f"<small>worst of {count or 'all'}: {worst}</small>"
-            ends = [_format_metric(values.get(name + end)) for end in ENDS]
-            if all(ends):
-                spread = f"<small>95% CI: {' to '.join(ends)}</small>{spread}"
-            label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
-            yield f"<li><b>{_format_metric(value)}</b>{label}{spread}</li>"
-
-
-def _format_metric(value: Any) -> str:
-    """Format a number, or return "" for any other value. "nan" and "inf" from `run.json` count as numbers."""
-    if isinstance(value, int | float):
-        return number(value)
-    if value not in ("nan", "inf", "-inf"):
-        return ""
-    return str(value)
+def _tiles(scores: Scores) -> Iterable[str]:
+    """Yield an HTML tile for each number, with its confidence interval and worst client, if known."""
+    for name, score in scores.numbers.items():
+        details = ""
+        if score.interval is not None:
+            details += f"<small>95% CI: {' to '.join(map(number, score.interval))}</small>"
+        if score.worst is not None:
+            count = "all" if score.clients is None else number(score.clients)
+            client = f" ({text(score.worst_client)})" if score.worst_client else ""
+            details += f"<small>worst of {count}: {number(score.worst)}{client}</small>"
+        label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
+        yield f"<li><b>{number(score.value)}</b>{label}{details}</li>"
 
 
 def _with_data_warnings(run: Run) -> RunNotes:
@@ -177,12 +156,16 @@ def _with_data_warnings(run: Run) -> RunNotes:
     return run.notes.with_lines(new[:OPEN_DATA_WARNINGS])
 
 
-def _notes_html(notes: RunNotes) -> str:
-    """Render the baseline, the notes and the warnings that belong beside the scores, or "" without any."""
+def _notes_html(result: RunResult, notes: RunNotes) -> str:
+    """Render the caveats, the baseline, the notes and the warnings beside the scores, or "" without any."""
+    stored = [(label, note) for label in STORED_LABELS for note in notes.texts(label)]
+    labels: dict[str, str] = {}  # by text, since a caveat may also have been a warning before the run
+    for label, note in (*caveat_lines(result), *participation_lines(result), *stored):
+        labels.setdefault(note, label)
     items = []
-    for label in STORED_LABELS:
-        css_class = "caution" if label in ("note", "warning") else ""
-        items += [f'<dt class="{css_class}">{label}</dt><dd>{text(note)}</dd>' for note in notes.texts(label)]
+    for note, label in labels.items():
+        css_class = "caution" if label in ("caveat", "note", "warning") else ""
+        items.append(f'<dt class="{css_class}">{label}</dt><dd>{text(note)}</dd>')
     if not items:
         return ""
     return f'<dl class="notes">{"".join(items)}</dl>'
@@ -216,22 +199,22 @@ def by_class(result: Result, notes: RunNotes | None = None) -> str:
     """
     notes = notes or RunNotes()
     parts = []
-    for caption, values in result.groups.items():
-        for name, value in values.items():
-            if name.endswith("confusion") and isinstance(value, list) and _is_matrix(value):
-                shown = _confusion_html(value, notes)
-                parts.append(f"<div><h3>confusion matrix {text(caption)}</h3>{shown}</div>")
-            elif (
-                name.endswith("per_class") and isinstance(value, Mapping) and _is_matrix(list(value.values()))
-            ):
+    for caption, scores in result.groups.items():
+        parts += [
+            f"<div><h3>confusion matrix {text(caption)}</h3>{_confusion_html(matrix, notes)}</div>"
+            for matrix in scores.confusions.values()
+            if _is_matrix(matrix)
+        ]
+        for columns in scores.per_class.values():
+            if _is_matrix(list(columns.values())):
                 rows = [
                     [text(notes.class_name(i)), *map(number, row)]
-                    for i, row in enumerate(zip(*value.values(), strict=True))
+                    for i, row in enumerate(zip(*columns.values(), strict=True))
                 ]
-                shown = table(["class", *map(text, value)], rows[:MOST_CLASSES]) + _omitted_classes_note(
-                    len(rows)
+                shown = table(["class", *map(text, columns)], rows[:MOST_CLASSES])
+                parts.append(
+                    f"<div><h3>each class {text(caption)}</h3>{shown}{_omitted_classes_note(len(rows))}</div>"
                 )
-                parts.append(f"<div><h3>each class {text(caption)}</h3>{shown}</div>")
     if not parts:
         return ""
     return f'<div class="classes">{"".join(parts)}</div>'

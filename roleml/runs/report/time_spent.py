@@ -9,10 +9,10 @@ from itertools import groupby
 
 from roleml.runs.account.activity import activity_of, main_actors, sampled_window
 from roleml.runs.account.stragglers import decider_of, slowest_line, stragglers_of
+from roleml.runs.natural_order import in_order
 from roleml.runs.pages.charts import SIZE, Axis, Bar, histogram, stretching_svg, table, text, tick_labels
+from roleml.runs.reading.reader import Run
 from roleml.runs.report.charts import MOST_ROWS, log_button
-from roleml.runs.report.curves import in_order
-from roleml.runs.report.data import Run
 from roleml.shared.accounting.notes import PHASES, QUEUED, WAITING
 from roleml.shared.units import counted, precise_duration, size, unit_for
 

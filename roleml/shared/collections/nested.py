@@ -11,3 +11,9 @@ def value_at(value: Any, *keys: str) -> Any:
     for key in keys:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value
+
+
+def mapping_at(stored: object, *keys: str) -> Mapping[str, Any]:
+    """Return the mapping at `keys` in nested values, or an empty one if there is none."""
+    value = value_at(stored, *keys)
+    return value if isinstance(value, Mapping) else {}

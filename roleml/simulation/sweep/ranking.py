@@ -9,7 +9,8 @@ from pathlib import Path
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.comparison import Comparison, Value, split_mode_suffix
-from roleml.runs.compare.recorded_run import Curves, RecordedRun, is_test, is_validation, read_run
+from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation, name_curves, read_run
+from roleml.runs.reading.curves import Curves
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.plan import PlannedRun
@@ -82,7 +83,7 @@ class EarlyEnd:
         reader, curves = self._records.setdefault(run.folder, (RecordReader(run.folder / RECORD), Curves()))
         for entry in reader.new():
             curves.add(entry)
-        curve = curves.means()[0].get(self._metric or "")
+        curve = name_curves(curves)[0].get(self._metric or "")
         if not curve or not self._rule.is_bad(run.folder, curve):
             return None
         return f"ended early: {self._metric} was worse than the median in round {max(curve):.0f}"

@@ -16,10 +16,10 @@ import pytest
 
 from roleml import federated
 from roleml.cli.main import main
-from roleml.federated.overview import format_number
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.common.messages import Orders, from_mapping
 from roleml.hub.ui.servers import HubPageServer
+from roleml.runs.result_lines import format_number
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker

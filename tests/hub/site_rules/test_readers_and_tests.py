@@ -18,10 +18,10 @@ import pytest
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
 from roleml.experiments.short_form.plan import SampleFormat
-from roleml.federated.site_summary import summarise_site_run
 from roleml.federated.training import experiment_of
 from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.store import Folder
+from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
 from roleml.hub.at_user.submitting import Preparation
@@ -35,6 +35,8 @@ from roleml.library.data import read
 from roleml.library.data.loading import _join_small_batches
 from roleml.library.models.sent_weights import WEIGHTS_FOLDER, WithSentWeights
 from roleml.library.prediction.saved import model_element
+from roleml.runs.reading.reader import Reader
+from roleml.runs.result_lines import as_table
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from tests.hub.site_rules.test_planted_values import found_in, leaves_of
@@ -162,7 +164,7 @@ def test_a_continued_run_needs_neither_a_sample_nor_a_signature(sites: Sites, tr
     assert (seen.reasons, seen.error, found_in(seen, sites.folder)) == ([], "", set())
     continued = federated.load(seen.folder).predict_proba(sites.folder / "north.csv")
     assert continued == pytest.approx(trained.predict_proba(sites.folder / "north.csv"), abs=1e-3)
-    summary = summarise_site_run(Run.read(seen.folder))
+    summary = as_table(summary_lines(Reader(seen.folder).read()))
     assert "by always predicting the most common class" in summary
     assert "south used 'patients'" in summary
     assert ".count" not in summary

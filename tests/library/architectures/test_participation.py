@@ -14,7 +14,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.validation import validate
 from roleml.library.architectures import Coordinator, Turns
-from roleml.runs.contributions import count_contributions, describe_imbalance
+from roleml.runs.reading.contributions import count_contributions, describe_imbalance
 from roleml.simulation import run
 from tests.library.architectures.absent import (
     ARCHITECTURES,
@@ -274,9 +274,9 @@ def test_contributions_count_a_repeated_round_once_and_name_absent_and_dominant_
     first = {"step": 1, "total_bytes": 0, "participants": ["a/t", "b/t", "c/t", "d/t"]}
     counts = count_contributions([first, first, {**first, "step": 2, "contributions": {"a/t": 8}}])
     assert counts == {"a": 9, "b": 1, "c": 1, "d": 1}
-    text = describe_imbalance(counts, "abcde").replace("'", "")
+    text = describe_imbalance(counts | {"e": 0}).replace("'", "")
     assert text == "only 4 of 5 clients, with no update from e; 75% of the 12 updates are from a"
-    assert not describe_imbalance(dict.fromkeys("abcd", 9), "abcd")
+    assert not describe_imbalance(dict.fromkeys("abcd", 9))
 
 
 SMALL = {"deadline_s": 600, "at_least": 3}

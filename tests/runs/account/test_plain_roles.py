@@ -19,7 +19,7 @@ from roleml.library.recorder.accounts import PERIODS, TOTALS, AccountFiles, is_v
 from roleml.library.recorder.recording import Recording
 from roleml.messaging.embedded import EmbeddedTransport
 from roleml.runs.account.stored import StoredAccount
-from roleml.runs.report.data import Run
+from roleml.runs.reading.reader import Run
 from roleml.runs.report.page import html, write
 from roleml.shared.accounting import call_log
 from roleml.shared.accounting.notes import PHASES, Note, Step, note_from_text, note_to_text

@@ -1,4 +1,4 @@
-"""The digest of a record: all that a report shows of it. Each entry is looked at once, and is not kept."""
+"""The digest of a record: all that a result needs of it. Each entry is looked at once, and is not kept."""
 
 from __future__ import annotations
 
@@ -10,10 +10,20 @@ from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.caveats import CAVEATS, Caveat, merge_caveats, read_caveats
-from roleml.library.recorder.entries import CHOSEN_STEP, SECONDS, STEPS, TOTAL_BYTES, Entry
+from roleml.library.recorder.entries import (
+    CHOSEN_STEP,
+    TOTAL_BYTES,
+    TOTAL_SECONDS,
+    UNTESTED,
+    WORST_CLIENTS,
+    Entry,
+)
 from roleml.library.recorder.progress import Progress, Tracker
-from roleml.runs.report.curves import Curve, Values, natural, with_bands
-from roleml.runs.worst_clients import WorstClients
+from roleml.runs.natural_order import natural
+from roleml.runs.pages.charts import Curve
+from roleml.runs.reading.contributions import ContributionCounter
+from roleml.runs.reading.curves import Curves
+from roleml.shared.collections.nested import mapping_at
 
 #: The maximum number of bars in a timeline.
 MOST_BARS = 3000
@@ -52,6 +62,15 @@ class Share:
         return 0.0
 
 
+class Testers(NamedTuple):
+    """The actors behind the clients' scores of one round's model."""
+
+    #: the actor with the worst value, by metric
+    worst: Mapping[str, str]
+    #: the actors that have not answered the last test
+    missing: Sequence[str]
+
+
 @dataclass(frozen=True)
 class Digest:
     """The digest of the entries up to one moment."""
@@ -72,8 +91,25 @@ class Digest:
     times: Sequence[float]
     #: the last logged value of this metric
     total_bytes: int | None = None
-    worst_clients: WorstClients = field(default_factory=WorstClients, compare=False)
+    total_seconds: float | None = None
+    #: by round, which counts from 1
+    testers: Mapping[int, Testers] = field(default_factory=dict)
+    #: the merged updates by actor
+    contributions: Mapping[str, int] = field(default_factory=dict)
     caveats: Sequence[Caveat] = ()
+    #: the curves with all steps, which an `exact` digester gives in place of `curves`
+    exact_curves: Curves | None = None
+
+    @property
+    def is_federated(self) -> bool:
+        """True if the steps of the run are the rounds of one of the library's coordinators."""
+        return self.progress.unit == "round" and "bytes" in self.names
+
+    def testers_at(self, step: int | None) -> Testers:
+        """Return the testers of a round's model, or those of the last measured one."""
+        if step is None:
+            step = max(self.testers, default=0)
+        return self.testers.get(step, Testers({}, ()))
 
 
 @dataclass
@@ -117,17 +153,20 @@ class _Participation:
 
 
 class Digester:
-    """An incremental summary of a run's logged entries, for its report."""
+    """An incremental summary of a run's logged entries."""
 
-    def __init__(self) -> None:
-        """Start with the empty summary of a run that has logged nothing."""
-        self._values: defaultdict[str, defaultdict[str, Values]] = defaultdict(lambda: defaultdict(Values))
+    def __init__(self, *, exact: bool = False) -> None:
+        """Start with the empty summary of a run that has logged nothing. See `Curves` for `exact`."""
+        self._exact = exact
+        self._curves = Curves(exact=exact)
         self._spans: deque[Span] = deque(maxlen=MOST_BARS)
         self._work: defaultdict[RoleInstanceID, _Participation] = defaultdict(_Participation)
         self._tracker = Tracker()
         self._tested: Entry | None = None
         self._total_bytes: int | None = None
-        self._worst_clients = WorstClients()
+        self._total_seconds: float | None = None
+        self._testers: dict[int, Testers] = {}
+        self._contributions = ContributionCounter()
         self._caveats: list[Caveat] = []
         self._began = math.inf
         self._ended = -math.inf
@@ -143,14 +182,11 @@ class Digester:
 
     def _add(self, entry: Entry) -> None:
         """Update the curves, the timeline and the participation counts with one logged entry."""
-        (actor, role) = entry.source
-        step = entry.step_number
         seconds = entry.seconds
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
-        self._worst_clients.add(entry.step, entry.values)
-        if CAVEATS in entry.values:
-            self._caveats = merge_caveats([*self._caveats, *read_caveats(entry.values[CAVEATS])])
+        self._curves.add(entry)
+        self._add_testers(entry)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
             return
@@ -159,12 +195,11 @@ class Digester:
         self._tracker.add(entry)
         if isinstance(entry.values.get(TOTAL_BYTES), int):
             self._total_bytes = entry.values[TOTAL_BYTES]
-        if entry.begins_rounds and step is not None:
-            for values in self._values.get(role, {}).values():
-                values.drop_after(actor, step)
-        for name, value in entry.numbers():
-            if name not in (SECONDS, STEPS):
-                self._values[role][name].add(actor, step, value)
+        if isinstance(entry.values.get(TOTAL_SECONDS), float):
+            self._total_seconds = entry.values[TOTAL_SECONDS]
+        self._contributions.add(entry.step_number, entry.values)
+        if CAVEATS in entry.values:
+            self._caveats = merge_caveats([*self._caveats, *read_caveats(entry.values[CAVEATS])])
         if seconds > 0:
             self._spans.append(Span(entry.source, entry.time - seconds, seconds))
         work = self._work[entry.source]
@@ -175,13 +210,21 @@ class Digester:
                 self._work[member].count_selection(work.last_round_time, entry.time + LATE_S)
             work.last_round_time = entry.time
 
+    def _add_testers(self, entry: Entry) -> None:
+        """Record who is behind an entry's scores. The last test counts for the round whose model it has."""
+        step = entry.values.get(CHOSEN_STEP, entry.step)
+        if not isinstance(step, int) or not (WORST_CLIENTS in entry.values or UNTESTED in entry.values):
+            return
+        worst = self._testers[step].worst if step in self._testers else {}
+        missing = entry.values.get(UNTESTED)
+        self._testers[step] = Testers(
+            {**worst, **mapping_at(entry.values, WORST_CLIENTS)},
+            list(map(str, missing)) if isinstance(missing, list) else (),
+        )
+
     def _build_digest(self) -> Digest:
         """Return a snapshot of the curves, the timeline and the participation counts so far."""
-        curves = []
-        for role, values in sorted(self._values.items()):
-            curves += with_bands(
-                {name: metric.curve(role, name) for name, metric in values.items() if metric.repeated}
-            )
+        tested = self._tested.values if self._tested else {}
         shares = [
             Share(source, work.times, work.total_s, work.longest_s, work.missing, work.asked)
             for source, work in self._work.items()
@@ -189,16 +232,19 @@ class Digester:
         ]
         role = self._tracker.role
         return Digest(
-            curves,
+            () if self._exact else self._curves.charts(),
             list(self._spans),
             sorted(shares, key=lambda share: (-share.mean_s, natural(str(share.source)))),
             frozenset(actor for actor, _ in self._work),
             self._tracker.now(),
             role,
-            frozenset(self._values.get(role, ())),
-            self._tested.values if self._tested else {},
+            frozenset(self._curves.names_of(role)),
+            tested,
             (self._began, self._ended) if self._began <= self._ended else (),
             self._total_bytes,
-            self._worst_clients,
-            self._caveats,
+            self._total_seconds,
+            dict(self._testers),
+            self._contributions.by_actor(),
+            [*self._caveats, *read_caveats(tested.get(CAVEATS))],
+            self._curves if self._exact else None,
         )

@@ -1,4 +1,4 @@
-"""The data of a recorded run: curves, work over time, participants, and the bytes between actors."""
+"""The reader of a run's folder. It converts the formats of earlier releases, so no display knows them."""
 
 from __future__ import annotations
 
@@ -6,23 +6,27 @@ import json
 import threading
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.caveats import Caveat, merge_caveats
+from roleml.library.caveats import Caveat
 from roleml.library.recorder.accounts import PERIODS, TOTALS
-from roleml.library.recorder.entries import RECORD, Entry, RecordReader, read_record
+from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
 from roleml.runs.account.stored import StoredAccount
+from roleml.runs.account.stragglers import slowest_line
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
+from roleml.runs.natural_order import in_order, natural
 from roleml.runs.notes import RunNotes
-from roleml.runs.report.curves import Curve, in_order, natural
-from roleml.runs.report.digest import Digest, Digester, Share, Span
+from roleml.runs.pages.charts import Curve
+from roleml.runs.reading.digest import Digest, Digester, Share, Span
+from roleml.runs.reading.interpretation import Interpretation
+from roleml.runs.reading.result import RunResult
 from roleml.runs.run import Run as RunMetadata
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.units import duration
@@ -47,7 +51,7 @@ class Run:
     """All data of a recorded run."""
 
     folder: Path
-    #: empty if a `Reader` has made the digest instead
+    #: empty unless the `Reader` keeps them
     entries: Sequence[Entry]
     #: the last report of each actor, by name
     actors: Mapping[str, Mapping[str, Any]]
@@ -76,12 +80,15 @@ class Run:
     real_seconds: float | None = None
     notes: RunNotes = field(default_factory=RunNotes)
     account: StoredAccount = field(default_factory=StoredAccount, repr=False)
+    #: the reason why the account cannot be read
+    account_error: str = ""
+    #: the content of `outcome.json`; empty until the run has finished
+    outcome: Mapping[str, Any] = field(default_factory=dict, repr=False)
 
     @staticmethod
     def read(folder: Path) -> Run:
         """Read a run's folder, keeping all logged entries in memory. Raises OSError or ValueError."""
-        run = Reader(folder).read()
-        return replace(run, entries=read_record(folder / RECORD) if run.digest.times else [])
+        return Reader(folder, keeps_entries=True).read()
 
     @property
     def seconds(self) -> float:
@@ -114,10 +121,25 @@ class Run:
         """The curves, timeline and participation counts that summarise the run's logged entries."""
         return self.digested or Digester().add(self.entries)
 
+    @cached_property
+    def result(self) -> RunResult:
+        """The chosen round, the scores, the contributions, the cost and the caveats."""
+        slowest = ""
+        if self.account_error:
+            slowest = f"unknown: {self.account_error}"
+        elif self.outcome:
+            slowest = slowest_line(self.account, self.notes.name_of)
+        description = self.description or RunMetadata(self.folder, "")
+        return Interpretation(description, self.outcome, self.digest, self.notes, slowest).result()
+
     @property
-    def caveats(self) -> list[Caveat]:
-        """The caveats of the submitter and of the roles."""
-        return merge_caveats([*self.notes.caveats, *self.digest.caveats])
+    def caveats(self) -> Sequence[Caveat]:
+        return self.result.caveats
+
+    @property
+    def returned(self) -> Any:
+        """The value of the run's last command, with its stored keys. A stopped run has its best scores."""
+        return self.outcome.get("result", self.description and self.description.result)
 
     def name_of_role(self, role: RoleInstanceID) -> str:
         """Label a role instance with the user's name for its client, as in "north/trainer"."""
@@ -161,8 +183,15 @@ class Run:
 class Reader:
     """A reader of the folder of a run that may still grow. It reads each line once. Thread-safe."""
 
-    def __init__(self, folder: Path) -> None:
-        """Prepare to read the run in `folder`. Nothing is read until `read` is called."""
+    def __init__(self, folder: Path, *, keeps_entries: bool = False, for_comparison: bool = False) -> None:
+        """Prepare to read the run in `folder`. Nothing is read until `read` is called.
+
+        Args:
+            keeps_entries: keep all entries of the record in memory, and not only their digest.
+            for_comparison: keep each step of the curves, and skip the large files that only a report needs.
+        """
+        self._keeps_entries = keeps_entries
+        self._for_comparison = for_comparison
         self._folder = folder
         self._lock = threading.Lock()
         self._reset(None)
@@ -185,24 +214,37 @@ class Reader:
                 record_bytes = 0
             if run_id != self._run_id or record_bytes < self._record.position:
                 self._reset(run_id)  # another run has the folder
-            actors_file = self._read_actors()
-            notes, account, unreadable = self._read_notes_and_account()
+            needs_times = not self._for_comparison or bool(description and description.is_virtual)
+            actors_file = self._read_actors() if needs_times else {}
+            notes, notes_error = self._read_notes()
+            account, account_error = self._read_account()
+            gaps = gaps_of(folder)
+            if notes_error and not self._for_comparison:
+                gaps.append(f"the notes, and the names of classes and clients, are missing: {notes_error}")
+            if account_error:
+                gaps.append(f"the calls of the actors are missing: {account_error}")
+            outcome = json.loads(_read_if_exists(folder / OUTCOME) or "{}")
             logged = record.exists() or not (actors_file or description)  # the first entry creates the file
             entries: Iterable[Entry] = self._record.new() if logged else ()
             if description is not None:
                 unit = LossUnit(description)
                 description = unit.converted(description)
                 entries = map(unit.converted_entry, entries)
+                if "result" in outcome:
+                    outcome["result"] = unit.converted_result(outcome["result"])
+            if self._keeps_entries:
+                entries = list(entries)
+                self._entries = sorted([*self._entries, *entries], key=lambda entry: entry.time)
             digest = self._digester.add(entries)
-            self._lines.extend(self._logs.new())
+            if needs_times:
+                self._lines.extend(self._logs.new())
             times = [*digest.times, *(actors_file[key] for key in ("began", "ended") if key in actors_file)]
             if description and description.is_virtual:  # a run that has failed may have only its log
                 times += [VIRTUAL_EPOCH_S, *(line.time for line in self._lines)]
             times = times or [description.time if description else 0.0]
-            outcome = json.loads(_read_if_exists(folder / OUTCOME) or "{}")
             return Run(
                 folder,
-                (),
+                self._entries,
                 actors_file.get("actors", {}),
                 min(times),
                 max(times),
@@ -210,7 +252,7 @@ class Reader:
                 list(self._lines),
                 "ended" in actors_file or not actors_file,
                 outcome.get("warnings", ()),
-                [*gaps_of(folder), *unreadable],
+                gaps,
                 description,
                 digest,
                 self._drawn,
@@ -220,13 +262,16 @@ class Reader:
                 outcome.get("real_seconds"),
                 notes,
                 account,
+                account_error,
+                outcome,
             )
 
     def _reset(self, run_id: object) -> None:
         """Forget all that was read, and start again at the beginning of the files of the run `run_id`."""
         self._run_id = run_id
         self._record = RecordReader(self._folder / RECORD)
-        self._digester = Digester()
+        self._entries: list[Entry] = []
+        self._digester = Digester(exact=self._for_comparison)
         self._logs = LogReader(self._folder / LOGS)
         self._lines = deque[LogLine](maxlen=_KEPT_LINES)
         self._actors_file: dict[str, Any] = {}
@@ -238,9 +283,10 @@ class Reader:
     def _read_metadata(self) -> RunMetadata | None:
         """Return the run's id, state and settings, or None if it has neither `run.json` nor an outcome.
 
-        Without these files, a running run cannot be told from a dead one. Damaged ones raise ValueError.
+        Without these files, a running run cannot be told from a dead one, which only a comparison
+        may ignore. Damaged files raise ValueError.
         """
-        if not any((self._folder / name).exists() for name in (RUN, OUTCOME)):
+        if not self._for_comparison and not any((self._folder / name).exists() for name in (RUN, OUTCOME)):
             return None
         try:
             return RunMetadata.read(self._folder)
@@ -257,33 +303,28 @@ class Reader:
             self._drawn = {}
         return self._actors_file
 
-    def _read_notes_and_account(self) -> tuple[RunNotes, StoredAccount, list[str]]:
-        """Return the notes, the account, and a line for each of them that is unreadable, and so empty.
+    def _read_notes(self) -> tuple[RunNotes, str]:
+        """Return the notes and "", or empty notes and the reason why they are unreadable.
 
         The scores are still worth a report. In the folder of an earlier release, the user may even have
-        own files with these names.
+        an own file with this name.
         """
-        unreadable = []
         try:
-            notes = RunNotes.read(self._folder)
+            return RunNotes.read(self._folder), ""
         except ValueError as error:
-            notes = RunNotes()
-            unreadable.append(f"the notes, and the names of classes and clients, are missing: {error}")
-        try:
-            account = self._read_account()
-        except ValueError as error:
-            account = StoredAccount()
-            unreadable.append(f"the calls of the actors are missing: {error}")
-        return notes, account, unreadable
+            return RunNotes(), str(error)
 
-    def _read_account(self) -> StoredAccount:
-        """Return the run's account, cached until its files change."""
+    def _read_account(self) -> tuple[StoredAccount, str]:
+        """Return the run's account, cached until its files change, and an error as `_read_notes` does."""
         stamp = (_stamp_of(self._folder / TOTALS), _stamp_of(self._folder / PERIODS))
-        if stamp != self._account_stamp:
-            self._account = StoredAccount.read(self._folder)
+        if stamp != self._account_stamp and not self._for_comparison:
+            try:
+                self._account = StoredAccount.read(self._folder)
+            except (OSError, ValueError) as error:
+                return StoredAccount(), str(error)
             self._account_stamp = stamp
             self._drawn = {}
-        return self._account
+        return self._account, ""
 
 
 def _stamp_of(file: Path) -> object:

@@ -1,0 +1,170 @@
+"""The meaning of a run's files: the step from their stored keys to a `RunResult`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from roleml.library.caveats import Caveat, CaveatKind, merge_caveats
+from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
+from roleml.library.recorder.progress import Step
+from roleml.runs.baselines import baselines_in
+from roleml.runs.notes import RunNotes
+from roleml.runs.options import OPTIONS
+from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.privacy import guarantee_in
+from roleml.runs.reading.digest import Digest
+from roleml.runs.reading.result import Cost, Privacy, RunResult, Site
+from roleml.runs.reading.scores import Scores
+from roleml.runs.run import BEST_SO_FAR, Run
+from roleml.shared.collections.nested import mapping_at, value_at
+
+
+@dataclass(frozen=True)
+class Interpretation:
+    """The contents of a run's files, from which `result` follows."""
+
+    run: Run
+    outcome: Mapping[str, Any]
+    digest: Digest
+    notes: RunNotes
+    #: see `Cost.slowest`
+    slowest: str
+
+    def result(self) -> RunResult:
+        # `run.json` leaves the tables of a long result out, and a stopped run has no outcome
+        returned = {**mapping_at(self.outcome, "result"), **mapping_at(self.run.result)}
+        chosen_round = self._chosen_round(returned)
+        last = self._last_step()
+        testers = self.digest.testers_at(chosen_round)
+        worst_clients = {metric: self._name_of(actor) for metric, actor in testers.worst.items()}
+        scores = Scores.of(returned, worst_clients)
+        classes = self.notes.classes
+        by_client = {}
+        if self._option("test_only"):
+            classes = returned.get("classes") or classes
+            for name, own in mapping_at(returned, "by_client").items():
+                by_client[name] = None if own is None else Scores.of(own)
+        metrics = [value_at(role, "options", "metric") for role in self._leading_roles()]
+        return RunResult(
+            chosen_round=chosen_round,
+            scores=scores,
+            logged=Scores.of(self._logged_values(returned, chosen_round, last), worst_clients),
+            last_step=None if last is None else last.number,
+            by_client=by_client,
+            classes=classes,
+            contributions=self._contributions(),
+            starts_from_checkpoint="starts_from" in self.run.details,
+            caveats=self._caveats(scores, classes, testers.missing),
+            cost=self._cost(),
+            privacy=self._privacy(scores),
+            baselines=baselines_in(returned),
+            sites=list(self._sites()),
+            metric=next(filter(None, metrics), None),
+            is_from_scripts=any(role.get("class") == "script-coordinator" for role in self._leading_roles())
+            or bool(self._option("script")),
+            server_has_data=any(value_at(role, "impl", "dataset") for role in self._leading_roles()),
+        )
+
+    def _option(self, name: str) -> Any:
+        """Return an option of `train` that the run has recorded, or None."""
+        return value_at(self.run.details, OPTIONS, name)
+
+    @property
+    def _site_by_actor(self) -> Mapping[str, str]:
+        return mapping_at(self.run.details, AT_HUB, "devices")
+
+    def _name_of(self, actor: str) -> str:
+        """Return the name of an actor's site, or the name that the data give a simulated client."""
+        return self._site_by_actor.get(actor) or self.notes.name_of(actor)
+
+    def _leading_roles(self) -> list[Mapping[str, Any]]:
+        """Return the settings of the roles whose steps are those of the run, usually one coordinator."""
+        actors = mapping_at(self.run.settings, "roles")
+        return [mapping_at(roles, self.digest.role) for roles in actors.values()]
+
+    def _chosen_round(self, returned: Mapping[str, Any]) -> int | None:
+        step = self.digest.tested.get(CHOSEN_STEP)
+        if isinstance(step, int):
+            return step
+        # Only the library's coordinators are known to count from 0.
+        counts_from_zero = self.digest.is_federated or self.run.details.keys() & {OPTIONS, BEST_SO_FAR}
+        number = returned.get("round")
+        return number + 1 if counts_from_zero and isinstance(number, int) else None
+
+    def _last_step(self) -> Step | None:
+        """Return the last step that is complete and has metrics, or else the last one of all."""
+        progress = self.digest.progress
+        complete = [step for step in progress.steps if step.number <= progress.done and step.metrics]
+        return next(reversed(complete or progress.steps), None)
+
+    def _logged_values(
+        self, returned: Mapping[str, Any], chosen_round: int | None, last: Step | None
+    ) -> dict[str, Any]:
+        """Return the values of the chosen round and of its test, or else those of the last step."""
+        values: dict[str, Any] = {}
+        if last is not None and chosen_round in (None, last.number):
+            values.update(last.metrics)
+        if chosen_round is not None:
+            values.update(self.digest.tested)
+            values.update({name: value for name, value in returned.items() if name in self.digest.names})
+        return {name: value for name, value in values.items() if name not in (*OF_THE_WORK, CHOSEN_STEP)}
+
+    def _clients(self) -> list[str]:
+        """Return the actors of all clients. A handwritten configuration tells only those that were asked."""
+        if OPTIONS not in self.run.details:
+            return sorted({share.source.actor_name for share in self.digest.shares if share.asked})
+        if self._site_by_actor:
+            return sorted(self._site_by_actor)
+        profiles = value_at(self.run.settings, "profiles") or ()
+        count = sum(profile.get("count") or 0 for profile in profiles if profile.get("name") == "client")
+        return [f"client{number + 1}" for number in range(count)]
+
+    def _contributions(self) -> dict[str, int]:
+        counts = self.digest.contributions
+        return {self._name_of(actor): counts.get(actor, 0) for actor in self._clients()}
+
+    def _caveats(self, scores: Scores, classes: Sequence[str], untested: Sequence[str]) -> list[Caveat]:
+        """Return the stored caveats, and those that the scores show. `untested` are actors of clients."""
+        caveats = [*self.notes.caveats, *self.digest.caveats]
+        headline = scores.headline
+        absent = tuple(classes[index] for index in headline.classes_without_samples() if index < len(classes))
+        if absent:
+            caveats.append(Caveat(CaveatKind.CLASSES_NOT_TESTED, absent))
+        counts = [score.clients for score in headline.main.values() if score.clients is not None]
+        # The record does not name a site whose rules withhold its test, and an earlier release names none.
+        lacks_a_site = bool(self._site_by_actor and counts) and max(counts) < len(self._clients())
+        if untested or lacks_a_site:
+            caveats.append(Caveat(CaveatKind.SITES_NOT_TESTED, sites=tuple(untested)))
+        return merge_caveats(replace(each, sites=tuple(map(self._name_of, each.sites))) for each in caveats)
+
+    def _cost(self) -> Cost | None:
+        if "seconds" not in self.outcome:
+            return None
+        return Cost(
+            seconds=self.outcome["seconds"],
+            real_seconds=self.outcome.get("real_seconds"),
+            broker_bytes=self.outcome.get("bytes_sent", 0),
+            learning_bytes=self.digest.total_bytes,
+            learning_seconds=self.digest.total_seconds,
+            is_resumed=bool(self.run.resumed),
+            slowest=self.slowest,
+        )
+
+    def _privacy(self, scores: Scores) -> Privacy | None:
+        epsilon = scores.numbers.get("epsilon")
+        if epsilon is None:
+            return None
+        return Privacy(epsilon.value, guarantee_in(self.run), bool(self._option("start_from")))
+
+    def _sites(self) -> Iterator[Site]:
+        details = self.run.details
+        for name in sorted(set(self._site_by_actor.values())):
+            yield Site(
+                name,
+                asked_for=value_at(self.run.settings, "fleet", "data"),
+                data_sets=value_at(details, SITE_DATA_SETS, name),
+                checksum=value_at(details, SITE_CHECKSUMS, name),
+                failure=value_at(details, FAILED_SITES, name),
+            )
