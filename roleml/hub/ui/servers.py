@@ -139,7 +139,7 @@ class HubPageServer(_Server):
             request.send_page(document("Stop", stop_confirmation(client.view(number)), live=False))
         elif page == "run.zip":
             with tempfile.TemporaryDirectory() as parent:
-                _, folder = fetch(client, number, Path(parent, f"run-{number}"))
+                folder = fetch(client, number, Path(parent, f"run-{number}"))[1].folder
                 archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
                 with archive.open("rb") as file:
                     name = f"attachment; filename={archive.name}"
