@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from roleml.shared.executors import ElasticPool, shared_pool
+from roleml.shared.forks import call_in_forks
 
 Job = Callable[[], Any]
 
@@ -22,6 +23,10 @@ class Clock:
 
     def __init__(self, pool: ElasticPool) -> None:
         self._pool = pool
+        self.forget_thread()
+
+    def forget_thread(self) -> None:
+        """Begin without a thread and jobs. A forked process needs this: it lacks its parent's threads."""
         self._condition = threading.Condition()
         #: due time, number and job of each entry; a cancelled one has no job
         self._entries: list[tuple[float, int, list[Job]]] = []
@@ -75,6 +80,7 @@ class Clock:
 
 
 _clock = Clock(shared_pool())
+call_in_forks(_clock.forget_thread)
 
 
 def shared_clock() -> Clock:

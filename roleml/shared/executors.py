@@ -21,6 +21,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any
 
+from roleml.shared.forks import call_in_forks
 from roleml.shared.waiting import poll_s
 
 logger = logging.getLogger("roleml.threads")
@@ -117,6 +118,10 @@ class ElasticPool:
         self._idle_s = poll_s(idle_s)
         self._limit = limit
         self._grow_after_s = grow_after_s
+        self.forget_threads()
+
+    def forget_threads(self) -> None:
+        """Begin without threads and jobs. A forked process needs this: it lacks its parent's threads."""
         self._lock = threading.Lock()
         self._idle: list[_Worker] = []
         self._count = itertools.count(1)
@@ -272,6 +277,7 @@ class ElasticPool:
 
 
 _pool = ElasticPool(grow_after_s=GROW_AFTER_S)
+call_in_forks(_pool.forget_threads)
 
 
 def shared_pool() -> ElasticPool:

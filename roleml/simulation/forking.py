@@ -24,6 +24,7 @@ from roleml.core.actor import rng_state
 from roleml.runs.lock import LOCK
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
+from roleml.shared.forks import is_forked_after_run
 from roleml.simulation.module_generators import find_module_generator
 
 #: With the value 0, this environment variable forbids forking.
@@ -53,6 +54,8 @@ def prepare_for_fork() -> str | None:
         return f"{FORK_VARIABLE} is 0"
     if sys.platform != "linux" or not _PROCESS.exists():
         return "only Linux can tell whether forking is safe"
+    if is_forked_after_run():  # OpenMP would wait forever for the end of its inherited threads
+        return "this process is itself a fork"
     for module in _UNFORKABLE_MODULES:
         if module in sys.modules:
             return f"{module} is imported"

@@ -37,6 +37,18 @@ from roleml.library.trainers import EpochTrainer
 
 class OwnTrainer(EpochTrainer):
     trains_in_groups = made_on_demand = True
+    reads_gradients = False
+
+
+if "DIES_AFTER_STATE" in os.environ:
+    from roleml.simulation.actors.movable import ActorStates
+
+    def send_and_die(*arguments, send=ActorStates._send, numbers=iter(range(1, 1000))):
+        send(*arguments)
+        if os.environ["DIES_AFTER_STATE"] == str(next(numbers)):
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    ActorStates._send = send_and_die
 
 
 trainings = iter(range(1, 1000))
@@ -176,36 +188,41 @@ def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("trainer", "death"),
+    [
+        ("epoch", {"DIES_AT": "33"}),
+        ("far_roles.OwnTrainer", {"DIES_AT": "33"}),
+        ("far_roles.OwnTrainer", {"DIES_AFTER_STATE": "7"}),  # but before the answer
+    ],
+)
 def test_clients_without_a_model_of_their_own_outlast_their_worker(
-    start: Start, double_url: str, tmp_path: Path
+    trainer: str, death: dict[str, str], start: Start, double_url: str, tmp_path: Path
 ) -> None:
     def outcome_of(**options: Any) -> tuple[Any, list[Any]]:
         outcome = run(experiment.changed(remote_workers=1 if options else 0), **options)
         rounds = [row for row in outcome.metrics if "bytes" in row]
         return outcome.result, [(row["val_loss"], row["bytes"], row["participants"]) for row in rounds]
 
-    worker = start(DIES_AT="33")  # it has five clients with four batches each, so this is in round 2
+    worker = start(**death)  # it has five clients with four batches each, so this is in round 2
     load(tmp_path, CLIENTS)
     rows = (f"{i / 100},{'ab'[i % 7 > 2]}\n" for i in range(200))
     (tmp_path / "rows.csv").write_text("x,y\n" + "".join(rows))
     options = {"model": "far_roles.network", "loss": "far_roles.loss", "data": "rows.csv", "target": "y"}
     options |= {"clients": 10, "rounds": 3, "batch_size": 4}  # type: ignore[dict-item]
-    experiment = Experiment(tmp_path / "config.yaml", {"federated": options}).quieter()
+    roles = {"client.*": {"trainer": {"class": trainer}}}
+    experiment = Experiment(tmp_path / "config.yaml", {"federated": options, "roles": roles}).quieter()
     assert outcome_of() == outcome_of(broker=double_url)
     assert worker.end() == -signal.SIGKILL
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("config", "cause"),
-    [(LEARNERS, "has a model of its own"), (OWN_LEARNERS, "is a separate actor")],
-    ids=["group", "actors"],
-)
+@pytest.mark.parametrize("config", [LEARNERS, OWN_LEARNERS], ids=["group", "actors"])
 def test_a_lost_worker_ends_the_run_if_the_state_of_its_clients_is_lost_too(
-    config: str, cause: str, start: Start, double_url: str, tmp_path: Path
+    config: str, start: Start, double_url: str, tmp_path: Path
 ) -> None:
     start(DIES_AT="7")
-    reason = rf"has left the broker; .* client\d {cause}, and the run has no checkpoints"
+    reason = r"has left the broker; .* client\d has a model of its own, and the run has no checkpoints"
     with pytest.raises(WorkerEndedError, match=reason):
         run(load(tmp_path, config).changed(remote_workers=1), broker=double_url)
 

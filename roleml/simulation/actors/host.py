@@ -28,11 +28,13 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
+from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.actors.allocator import reuse_freed_memory
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
 from roleml.simulation.actors.idle_models import IdleModels
+from roleml.simulation.actors.movable import ActorStates
 from roleml.simulation.actors.restartable import SimulatedProcess, use_one_thread_of_torch
 from roleml.simulation.actors.task_limit import TaskLimit, cores_for_worker
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS
@@ -129,6 +131,7 @@ class Host:
         Garbage is not collected until :meth:`begin`. The actors remain until the end, and searching thousands
         of them again and again takes as long as their deployment.
         """
+        avoid_inherited_threads()
         self._was_gc_enabled = gc.isenabled()
         gc.disable()
         experiment = self._experiment
@@ -209,6 +212,10 @@ class Host:
         for name, config in configs.items():
             process = self._build_during_run(config, existing)
             process.before_answer = existing.before_answer
+            process.states = existing.states
+            if name in states:
+                process.states = process.states or ActorStates()
+                process.states.adopt(name, states[name])
             self.processes = {**self.processes, name: process}  # other threads may iterate over the old one
             process.start()
 

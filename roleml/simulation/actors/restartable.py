@@ -34,6 +34,7 @@ from roleml.shared.executors import shared_pool
 from roleml.shared.waiting import is_clock_virtual, take
 from roleml.simulation.actors.feed import Feed
 from roleml.simulation.actors.idle_models import IdleModels
+from roleml.simulation.actors.movable import ActorStates
 from roleml.simulation.actors.pickle_warnings import PickleWarnings
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
 from roleml.simulation.simulated_devices.device import Device
@@ -92,6 +93,8 @@ class SimulatedProcess:
         self.group: GroupTrainer | None = None
         #: called with the actor after each of its tasks and services, before the caller gets the result
         self.before_answer: Callable[[Actor], object] | None = None
+        #: runs each of its tasks and services, if the actor can move without checkpoints
+        self.states: ActorStates | None = None
         self._crashes_not_awaited = 0
         #: for each crash, whether a restart has followed
         self._restarts: queue.SimpleQueue[bool] = queue.SimpleQueue()
@@ -287,6 +290,8 @@ class SimulatedProcess:
         pace: Pace = partial(in_one_thread, partial(self._idle.pace, host))
         if self._pacer is not None:
             pace = partial(_nest_paces, self._pacer, pace)
+        if self.states is not None and request.kind in (Kind.TASK, Kind.SERVICE):
+            work = partial(self.states.run_handler, host, request, work)
         result = self._feed.pace(pace, request, work)
         if self.before_answer is not None and request.kind in (Kind.TASK, Kind.SERVICE):
             self.before_answer(host)

@@ -132,7 +132,7 @@ class Borrower:
         """Return the result of a task for this message. The task gets True if its model is a borrowed one."""
         if self.owns_model:
             return task(False)
-        names = _sent_weight_names(message)
+        names = sent_weight_names(message)
         shared = None
         if names:
             shared = self.lender.lend(self._workload.model, names, is_new_client=not self._returned_names)
@@ -155,7 +155,7 @@ class Borrower:
         """Return True if it is certain that a task with this message will get one of the lender's models."""
         if self.owns_model:
             return False
-        return self.lender.will_lend(_sent_weight_names(message), is_new_client=not self._returned_names)
+        return self.lender.will_lend(sent_weight_names(message), is_new_client=not self._returned_names)
 
     def state_dict(self) -> dict[str, Any]:
         """Return all that a client without a model of its own has kept of the borrowed ones."""
@@ -200,7 +200,7 @@ class Borrower:
                 )
 
 
-def _sent_weight_names(message: Message) -> frozenset[str]:
+def sent_weight_names(message: Message) -> frozenset[str]:
     """Return the names of the weights in a message's payload `update`, if it has named weights."""
     update = message.payloads.get("update")
     if isinstance(update, Mapping):

@@ -7,21 +7,23 @@ suffices for a client that has only borrowed models.
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from roleml.core.actor.checkpoints import SUFFIX
+from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.types import Stateful
 from roleml.library.rounds.planner import FixedTrainingPlanner
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import EncodeError
 from roleml.simulation.groups.roster import ClientRecord
-from roleml.simulation.groups.workload import Workload
 
 #: The limit for a state without checkpoints. The state of a generator that shuffles has about 3,000 bytes.
 MOST_BYTES = 32_000
 #: The reason why a client with the step `secure-sum` cannot continue on another worker.
 HAS_MASKS = "takes part in secure sums, whose masks are never stored"
+HAS_OWN_MODEL = "has a model of its own, and the run has no checkpoints"
 
 
 class State(NamedTuple):
@@ -49,7 +51,6 @@ class StateExporter:
 
     def __init__(self, folder: Path | None) -> None:
         self.folder = folder
-        self._codec = Codec()
         self._sent_versions: dict[str, _FileVersion] = {}
         self._can_group_move = True
 
@@ -102,23 +103,28 @@ class StateExporter:
         parts = {}
         for role_name, training in client.trainings.items():
             with training.lock:
-                unsaved = _describe_unsaved_state(training.workload)
-                if unsaved:
-                    return State(None, f"has {unsaved}, and the run has no checkpoints")
+                elements = training.workload.all_elements()
+                objection = objection_to_elements(elements)
+                if objection:
+                    return State(None, objection)
                 borrower = client.borrowers.get(role_name)
                 if borrower is None or borrower.owns_model:
-                    return State(None, "has a model of its own, and the run has no checkpoints")
-                elements = training.workload.all_elements()
+                    return State(None, HAS_OWN_MODEL)
                 del elements["model"]
                 element_states = {name: element.state_dict() for name, element in elements.items()}
                 parts[role_name] = (borrower.state_dict(), training.state_without_model(), element_states)
-        try:
-            content = self._codec.encode(parts).to_frame()
-        except EncodeError as error:
-            return State(None, f"has a state that cannot be sent: {error}")
-        if len(content) > MOST_BYTES:
-            return State(None, f"has more than {MOST_BYTES:,} bytes of state, and the run has no checkpoints")
-        return State(content)
+        return encode_state(parts)
+
+
+def encode_state(parts: object) -> State:
+    """Encode a client's state without its model, or say why it cannot be sent."""
+    try:
+        content = Codec().encode(parts).to_frame()
+    except EncodeError as error:
+        return State(None, f"has a state that cannot be sent: {error}")
+    if len(content) > MOST_BYTES:
+        return State(None, f"has more than {MOST_BYTES:,} bytes of state, and the run has no checkpoints")
+    return State(content)
 
 
 def restore_state(client: ClientRecord, content: bytes) -> None:
@@ -133,18 +139,18 @@ def restore_state(client: ClientRecord, content: bytes) -> None:
             training.load_state_dict(training_state)
 
 
-def _describe_unsaved_state(workload: Workload) -> str:
-    """Name an element or algorithm that may have a state but cannot export it, or return an empty string."""
+def objection_to_elements(elements: Mapping[str, ElementInstance[Any]]) -> str:
+    """Return a `State.objection` if an element or algorithm may have a state that it cannot export, or ""."""
     from roleml.library.algorithms.registry import unsaved_attributes  # needs NumPy
     from roleml.library.rounds.memory import Memory
 
     loader_class = getattr(sys.modules.get("torch.utils.data"), "DataLoader", list)  # see `shuffling_states`
     exportable = (Stateful, list, tuple, loader_class, FixedTrainingPlanner, type(None))
-    for name, element in workload.all_elements().items():
+    for name, element in elements.items():
         value = element.resident
         if isinstance(value, Memory):
             if unsaved_attributes(value.algorithm):
-                return "an algorithm with a state"
+                return "has an algorithm with a state, and the run has no checkpoints"
         elif name != "model" and not isinstance(value, exportable):
-            return f"the element {name!r} without 'state_dict'"
+            return f"has the element {name!r} without 'state_dict', and the run has no checkpoints"
     return ""

@@ -35,8 +35,9 @@ from roleml.shared.usage import CommandError
 from roleml.shared.waiting import take
 from roleml.simulation.actors.feed import Logged
 from roleml.simulation.actors.host import Host, Returned, Stopped
+from roleml.simulation.actors.movable import ActorStates, has_masks
 from roleml.simulation.groups.roster import Configs
-from roleml.simulation.groups.states import HAS_MASKS, StateExporter, checkpoint_of
+from roleml.simulation.groups.states import HAS_MASKS, State, StateExporter, checkpoint_of
 from roleml.simulation.groups.trainer import CLIENTS
 from roleml.simulation.python_child import STOP_AFTER_FAILURE_S
 from roleml.simulation.worker_processes.handles import Answer, BaseWorker, WorkerEndedError
@@ -228,6 +229,7 @@ class _RemoteHost(Host):
         self._folder = folder
         self._store_states = store_states
         self._actor_states = StateExporter(folder)
+        self._states_without_models: ActorStates | None = None
         self._sending = threading.Lock()
         own: list[Mapping[str, Any]] = []
         for config in self._with_local_checkpoints({each["name"]: each for each in configs}).values():
@@ -247,6 +249,10 @@ class _RemoteHost(Host):
         for name, content in files.items():
             checkpoint_of(self._folder, name).write_bytes(content)
 
+    def send_actor_states(self) -> None:
+        """Let the separate actors of a run without checkpoints send their states. Call it before `build`."""
+        self._states_without_models = ActorStates(self._send_state)
+
     def build(self) -> None:
         """Create the actors, and make them send the states of clients with or before their answers."""
         super().build()
@@ -256,20 +262,22 @@ class _RemoteHost(Host):
                 process.group.states = StateExporter(folder)
             elif folder is not None:
                 process.before_answer = self._send_checkpoint
+            else:
+                process.states = self._states_without_models
 
     def _send_checkpoint(self, actor: Actor) -> None:
         """Let the main process store the checkpoint of a separate actor, if it has changed."""
         name = actor.profile.name
-        objection = ""
-        for role in actor.roles.values():
-            update_steps = getattr(role, "updates", None)
-            if getattr(update_steps, "summed", False):
-                objection = HAS_MASKS
+        objection = HAS_MASKS if any(map(has_masks, actor.roles.values())) else ""
         with self._sending:  # an older file must not overtake a newer one
             content = self._actor_states.read_unsent_checkpoint(name)
             if content is not None or objection:
-                group = self._configs[0]["name"]  # as `Rescue` names the actors of this worker
-                self._store_states((group, {name: (content, objection)}))
+                self._send_state(name, State(content, objection))
+
+    def _send_state(self, name: str, state: State) -> None:
+        """Let the main process store the state of a separate actor."""
+        group = self._configs[0]["name"]  # as `Rescue` names the actors of this worker
+        self._store_states((group, {name: tuple(state)}))
 
     def adopt(self, group: str, configs: Configs, states: Mapping[str, bytes]) -> None:
         """Take over the clients of a lost worker, with checkpoints on this machine."""

@@ -3,9 +3,9 @@
 Each reply of a remote group has the states of its clients, which are stored here before their answers count.
 A client that moves continues from that state, and gets the tasks again whose answers are missing.
 
-Clients that are separate actors send their checkpoints before they answer. Another worker restarts them from
-these, and the broker delivers their unanswered tasks again. In this module, the separate actors of one
-process also count as a group, which has the name of the first one.
+Clients that are separate actors send their checkpoints, or else their `ActorStates`, before they answer.
+Another worker restarts them from these, and the broker delivers their unanswered tasks again. In this module,
+the separate actors of one process also count as a group, which has the name of the first one.
 """
 
 from __future__ import annotations
@@ -78,9 +78,6 @@ class Rescue:
         #: by client: its last state if there are no checkpoints, and why it cannot move
         self._states: dict[str, bytes] = {}
         self._objections: dict[str, str] = {}
-        if self._folder is None:
-            objection = "is a separate actor, and the run has no checkpoints"
-            self._objections = dict.fromkeys(grouping.movable_actors, objection)
         self._moving = threading.Lock()
         #: Clients move only in this time. Before it, the loss of a worker ends the run.
         self.is_running = False
@@ -95,6 +92,8 @@ class Rescue:
             self._placement.lifelines[RoleInstanceID(group, ROLE)] = lifeline
             self._ends[worker] = lifeline, Milestone()
             self._send_checkpoints(worker, self._members[group])
+            if self._moves_actors and self._folder is None:
+                worker.ask("send_actor_states").get()
 
     def handle_loss(self, group: str, error: WorkerEndedError) -> None:
         """Begin to move the clients of a lost group to others. Unless `is_running`, fail the run."""
