@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import fields, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -334,6 +334,7 @@ class Data:
             order=source.clients,
             groups=source.groups,
             times=source.times,
+            held_out_warning=source.held_out_warning,
         )
 
     def _sample_shape(self) -> tuple[int, ...]:
@@ -551,6 +552,10 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         )
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
+        if parts is not None and Parts.last_index_in(parts) >= len(samples.parts):
+            # earlier releases kept the files of `test` among the clients, too
+            open_all = partial(open_source, source, options, trains_on_held_out=True)
+            samples = _source_cache.get(sources, [*read_key, "all"], open_all, known_as=known_as)
         data = _data_cache.get(
             samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
         )

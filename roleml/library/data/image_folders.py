@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from roleml.library.data.folder_layout import PlacedFile, detect_splits, files_in
+from roleml.library.data.held_out_clients import warning_for_names, without_held_out
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.pixels import ImageFiles, is_image
 from roleml.library.data.sources import Piece, Source
@@ -17,10 +18,11 @@ from roleml.library.data.strings import name_of, some
 from roleml.shared.errors import option_error
 
 
-def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+def read_folders(pieces: Sequence[Piece], options: ReadOptions, held_out: Collection[Path] = ()) -> Source:
     """Read images whose labels are the names of their folders, as in `train/north/cat/1.jpg`.
 
     `pieces` has the root folders. Folders for the split (`train`) and the client (`north`) are optional.
+    Images below the `held_out` paths are not trained on.
 
     Raises:
         ValueError: there are no such images.
@@ -36,6 +38,10 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     warnings: list[str] = []
     for root, client, part in pieces:
         placed_images = _find_labelled_images(root, classes, warnings)
+        if held_out and part is None:
+            found = [Piece(entry.file, part=entry.part) for entry in placed_images]
+            kept = {piece.content for piece in without_held_out(found, held_out)}
+            placed_images = [entry for entry in placed_images if entry.file in kept]
         training = [entry for entry in placed_images if entry.part == "train"] or placed_images
         has_client_folders = (
             options.by == "folder"
@@ -75,6 +81,7 @@ def read_folders(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     reader = ImageFiles(files, options)
     source = Source("images", reader, np.array(labels, object), *Source.places(images), files=files)
     source.task = "classification"
+    source.held_out_warning = warning_for_names(images)
     source.notes = notes
     source.warnings = warnings
     reader.check(source)

@@ -42,6 +42,7 @@ class Parts:
         order: Sequence[str] = (),
         groups: Array | None = None,
         times: Array | None = None,
+        held_out_warning: str = "",
     ) -> None:
         """Assign each sample to the training, validation or test split, and to a client.
 
@@ -53,6 +54,7 @@ class Parts:
             order: the names of the first clients. The others are sorted.
             groups: a number for each sample; samples with the same one stay in one part.
             times: the time of each sample; the latest samples are for testing.
+            held_out_warning: the advice for too many `clients`, if some owners may be test data.
         """
         self._strata = strata
         self._options = options
@@ -96,7 +98,7 @@ class Parts:
         else:
             self.clients = list(map(str, range(client_count)))
         if self.natural and len(self.clients) != len(names):
-            owner = self._merge_clients(owner, len(names))
+            owner = self._merge_clients(owner, len(names), held_out_warning)
         self._shares: dict[str, list[Array]] = {}
         for part, indices in self._indices.items():
             if not self.natural:
@@ -147,6 +149,11 @@ class Parts:
             for part, shares in self._shares.items()
         }
         return {"clients": self.clients, "natural": self.natural, "held_out": self.held_out, **samples}
+
+    @staticmethod
+    def last_index_in(stored: Mapping[str, Any]) -> int:
+        """Return the highest sample index in a result of `to_dict`."""
+        return max(int(indices_from_text(stored[part]["all"]).max(initial=0)) for part in PARTS)
 
     @staticmethod
     def of(stored: Mapping[str, Any], usable: Array) -> Parts:
@@ -218,7 +225,7 @@ class Parts:
             numbers, -1
         )[owner]
 
-    def _merge_clients(self, owner: Array, owner_count: int) -> Array:
+    def _merge_clients(self, owner: Array, owner_count: int, held_out_warning: str) -> Array:
         """Merge the `owner_count` clients that the data name at random into the fewer clients of the run.
 
         `owner` has each sample's original client number, or -1. Return each sample's new client number.
@@ -230,10 +237,10 @@ class Parts:
                 "others are held out; lower 'clients', or remove it",
             )
         if len(self.clients) > owner_count:
+            advice = held_out_warning or "remove 'clients', or write 'by: false' to divide all samples anew"
             raise option_error(
                 "clients",
-                f"is {len(self.clients)}, but the data have {owner_count} clients of their own; remove "
-                "'clients', or write 'by: false' to divide all samples anew",
+                f"is {len(self.clients)}, but the data have {owner_count} clients of their own; {advice}",
             )
         client = np.full(owner_count + 1, -1)
         for number, members in enumerate(

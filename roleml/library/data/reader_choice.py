@@ -5,8 +5,9 @@ from __future__ import annotations
 import inspect
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,12 @@ from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.data_modules import loaders_of
 from roleml.library.data.folder_layout import PART_NAMES, PlacedFile, detect_splits, files_in
+from roleml.library.data.held_out_clients import (
+    held_out_paths,
+    warning_for_names,
+    warning_for_tuple,
+    without_held_out,
+)
 from roleml.library.data.holdout import drop_samples_without_group_or_time
 from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.mnist import read_parts
@@ -38,10 +45,11 @@ _UNUSED_IMAGES = "the images beside the table are not used; if a column has thei
 _BUILT_IN = ("digits", "mnist")
 
 
-def open_source(source: Any, options: DataOptions) -> Source:
+def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool = False) -> Source:
     """Load a path or object with the reader that fits it, and return all samples, not yet split or divided.
 
-    If the options `validation` and `test` name further data, their samples are included.
+    If the options `validation` and `test` name further data, their samples are included. Their files are
+    taken out of the training data, unless a continued run of an earlier release `trains_on_held_out`.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -49,10 +57,16 @@ def open_source(source: Any, options: DataOptions) -> Source:
     """
     held_out = [Piece(options.validation, part="validation"), Piece(options.test, part="test")]
     roots = [Piece(source), *(each for each in held_out if not isinstance(each.content, int | float | None))]
+    excluded = set() if trains_on_held_out else held_out_paths(roots)
+    listed_paths = without_held_out(_listed_paths(source), excluded)
+    if listed_paths and len(listed_paths) < len(source):
+        source = [piece.content for piece in listed_paths]
+        roots[0] = Piece(source)
     if options.reader is not None:
         roots = [piece for each in roots for piece in _read_with(options.reader, each)]
     warnings: list[str] = []
     pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
+    pieces = _without_held_out_files(pieces, excluded, options)
     first = pieces[0].content
     if isinstance(first, tuple) and is_frame(first[0]):
         options = replace(options, target=_target_names(*first))
@@ -67,18 +81,54 @@ def open_source(source: Any, options: DataOptions) -> Source:
         raise option_error(
             "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
         )
-    readers = {"tables": read_tables, "files of LEAF": read_leaf, "arrays": read_objects}
+    readers: dict[str, Callable[..., Source]] = {
+        "tables": read_tables,
+        "files of LEAF": read_leaf,
+        "arrays": read_objects,
+    }
     if kinds == {"image folders"}:
         from roleml.library.data.image_folders import read_folders  # needs Pillow
 
-        readers["image folders"] = read_folders
+        readers["image folders"] = partial(read_folders, held_out=excluded)
     samples = readers[kinds.pop()](pieces, options)
     drop_samples_without_group_or_time(samples, options)
     samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
+    samples.held_out_warning = samples.held_out_warning or warning_for_names(listed_paths or pieces)
+    if _has_splits(source) and not any(map(_has_splits, source)):
+        samples.held_out_warning = warning_for_tuple(_SPLITS_BY_TUPLE_LENGTH[len(source)])
+    if samples.held_out_warning:
+        samples.warnings.append(samples.held_out_warning)
     # the clients of a reader are sorted by name, as real sites are
     if isinstance(source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
     return samples
+
+
+def _listed_paths(source: Any) -> list[Piece]:
+    """Return each path with its client if the data are a list or tuple of existing paths, and else none."""
+    if not isinstance(source, list | tuple) or not _are_existing_paths(source):
+        return []
+    return [Piece(Path(path), name) for name, path in zip(_client_names(source), source, strict=True)]
+
+
+def _without_held_out_files(
+    pieces: list[Piece], held_out: Collection[Path], options: DataOptions
+) -> list[Piece]:
+    """Take the `held_out` files out of the clients. A single one that remains is divided, like any file."""
+    kept = without_held_out(pieces, held_out)
+    clients = {piece.client for piece in kept if piece.part in (None, "train")}
+    if len(kept) < len(pieces) and len(clients) == 1 and options.by not in ("file", "folder"):
+        return [piece._replace(client=None) for piece in kept]
+    return kept
+
+
+def _has_splits(value: Any) -> bool:
+    """Return True for a tuple such as `(train, test)` that cannot be `(x, y)`."""
+    return _is_tuple_of_splits(value) and not _is_xy_pair(value)
+
+
+def _are_existing_paths(values: Sequence[Any]) -> bool:
+    return all(isinstance(path, str | os.PathLike) and os.path.exists(path) for path in values)
 
 
 def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
@@ -99,7 +149,7 @@ def _read_with(reader: Any, piece: Piece) -> Iterator[Piece]:
             yield from _read_with(reader, Piece(path, client or name, part))
     elif isinstance(content, str | os.PathLike):
         samples = _call_reader(reader, Path(content).expanduser().absolute())
-        if _is_tuple_of_splits(samples) and not _is_xy_pair(samples):
+        if _has_splits(samples):
             for split, each in zip(_SPLITS_BY_TUPLE_LENGTH[len(samples)], samples, strict=True):
                 yield Piece(each, client, part or split)
         else:
@@ -235,7 +285,7 @@ def _client_names(sources: Sequence[Any]) -> list[str]:
     """Return a distinct client name for each entry of a list of data: its file name, its folder, or its
     index.
     """
-    if all(isinstance(path, str | os.PathLike) and os.path.exists(path) for path in sources):
+    if _are_existing_paths(sources):
         paths = [Path(os.path.abspath(path)) for path in sources]
         stems = [path.name if path.is_dir() else Path(path.name.removesuffix(".gz")).stem for path in paths]
         folders = [path.parent.name for path in paths]

@@ -81,6 +81,8 @@ class Source:
     times: Array | None = field(default=None, init=False)
     #: the `TableSource` whose rows name the images
     listing: Any = field(default=None, init=False)
+    #: the warning that some clients may be meant as test data, or ""
+    held_out_warning: str = field(default="", init=False)
     #: guesses that a user should check
     notes: list[str] = field(default_factory=list)
     #: samples that are left out, and other things that a user must know
