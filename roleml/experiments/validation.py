@@ -66,6 +66,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     """
     # a complete configuration needs no NumPy
     from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
+    from roleml.experiments.short_form.batch_fields import drop_last_warnings
     from roleml.experiments.short_form.expansion import compile_plan, planning
     from roleml.experiments.short_form.frameworks import framework_warnings
     from roleml.experiments.short_form.input_scaling import double_scaling_warnings, standardised_columns
@@ -95,6 +96,7 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
             sample = None
             if not short.get("roles"):
                 sample = plan.data
+                warnings += drop_last_warnings(plan)
             model = try_model(plan, description, sample, output)
             if not short.get("roles"):  # else the clients may have other models
                 check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))

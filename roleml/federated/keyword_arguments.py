@@ -86,6 +86,8 @@ class TrainKeywords(TypedDict, total=False):
     """the largest norm of an update, or of a record's gradient; with 'epsilon', 1 by default."""
     metric: str | None
     """the metric that chooses the model, such as f1; by default accuracy or loss."""
+    metric_mode: Literal["min", "max"] | None
+    """min if low values of your own 'metric' are better, and max if high ones are."""
     scores: Sequence[str] | Array | None
     """further metrics to report, such as f1 and auc."""
     patience: Integer | None

@@ -59,7 +59,8 @@ def baselines_in(result: Any) -> BaselineTable | None:
         numbers = (score_of(row, model) for model in models)
         return [name, f"{samples:,}", *("-" if math.isnan(number) else f"{number:.3f}" for number in numbers)]
 
-    sign = -1 if mode_of(metric) == "min" else 1
+    mode = baselines.get("mode") or mode_of(metric)
+    sign = -1 if mode == "min" else 1
     gains = [sign * (score_of(row, "common") - score_of(row, "local")) for row in clients.values()]
     better = sum(gain > 0 for gain in gains)
     worse = sum(gain < 0 for gain in gains)

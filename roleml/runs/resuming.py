@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
 from roleml.runs.finding import runs_in, shown_path
 from roleml.runs.input_files import with_moved_paths
@@ -142,11 +143,14 @@ def keys_of_one_version(before: Any, now: Any) -> list[tuple[str, ...]]:
     Nobody has set such a key, so it does not make another run. The arguments of datasets are not among
     them, since they are decisions about the samples. So is a value that both versions have generated.
     """
-    return [
-        names
-        for names, values in differing_settings([before, now])
-        if names[0] == "roles" and MISSING in values and not any(name.startswith("dataset") for name in names)
-    ]
+    keys = []
+    for names, (old, new) in differing_settings([before, now]):
+        if names[0] != "roles" or any(name.startswith("dataset") for name in names):
+            continue
+        replaces_values_by_function = isinstance(old, list) and is_on_demand(new) and needs_function(new)
+        if MISSING in (old, new) or replaces_values_by_function:
+            keys.append(names)
+    return keys
 
 
 def cannot_continue(folder: Path, reason: str) -> CommandError:
@@ -169,8 +173,12 @@ def _has_increased(old_and_new: Sequence[Any]) -> bool:
 
 
 def is_longer_schedule(name: str, old: Any, new: Any) -> bool:
-    """Return True if a setting has a value for each round, and its new list begins with the old one."""
-    return name in _SCHEDULED and isinstance(old, list) and isinstance(new, list) and new[: len(old)] == old
+    """Return True if a setting has a value for each round, and its new schedule begins with these."""
+    if name not in _SCHEDULED or not isinstance(old, list):
+        return False
+    if is_on_demand(new) and not needs_function(new):
+        new = list(map(Schedule(new), range(len(old))))
+    return isinstance(new, list) and new[: len(old)] == old
 
 
 def _overlaps(path: tuple[str, ...], others: Collection[tuple[str, ...]]) -> bool:

@@ -213,6 +213,47 @@ def test_a_trainer_that_takes_no_further_options_does_not_get_the_round() -> Non
     assert sorted(seen) == sorted(3 * [(number, 4) for number in range(4)])
 
 
-def test_a_coordinator_that_ignores_the_schedule_stops_the_run() -> None:
-    with pytest.raises(Exception, match="has not applied the run's 'lr'"):
-        train(architecture=star(OnlyEpochs))
+def test_a_coordinator_that_ignores_the_schedule_gets_a_warning(caplog: Any) -> None:
+    train(architecture=star(OnlyEpochs))
+    assert "has not applied the run's 'lr'" in caplog.text
+
+
+#: a run that ends after three rounds, since its score never improves
+ENDLESS = {
+    "rounds": 10**9,
+    "patience": 2,
+    "validation": 0.2,
+    "metric": "loss",
+    "evaluate": lambda *_: {"loss": 1.0},
+}
+
+
+@pytest.mark.parametrize("architecture", ["server", "gossip", star(Coordinator)])
+@pytest.mark.parametrize(
+    "form", [lambda values: dict(enumerate(values)), lambda values: lambda i: values[i % 3]]
+)
+def test_an_endless_run_computes_its_schedules_on_demand(architecture: Any, form: Any) -> None:
+    seen = epochs_seen(architecture=architecture, lr=form(RATES), epochs=form(EPOCHS), **ENDLESS)
+    assert seen == expected_epochs(4)
+
+
+def test_the_baselines_of_an_endless_run_follow_a_named_schedule() -> None:
+    halving = {"type": "exponential", "options": {"start": 0.4, "factor": 0.5}}
+    seen = epochs_seen(lr=halving, baselines=True, **ENDLESS)
+    assert [each[:2] for each in seen] == sorted((4 + 4 + 1) * list(enumerate(RATES)))
+    with pytest.raises(ConfigError, match="'baselines' can follow a function"):
+        train(lr=lambda _: 0.1, baselines=True, **ENDLESS)
+
+
+def test_a_wrong_late_step_of_an_endless_run_is_refused_at_once() -> None:
+    with pytest.raises(ConfigError, match="is -1 in round 5000000"):
+        train(lr={0: 0.1, 5_000_000: -1}, **ENDLESS)
+
+
+@pytest.mark.parametrize("lr", [dict(enumerate(RATES)), lambda i: RATES[i % 3]])
+def test_a_short_run_can_be_continued_as_an_endless_one(lr: Any, tmp_path: Path) -> None:
+    options = {**ENDLESS, "lr": lr, "checkpoint": tmp_path / "saved", "resume": True}
+    epochs_seen(**options | {"rounds": 2})
+    with pytest.raises(CommandError, match="other settings"):
+        epochs_seen(**options | {"lr": {0: 0.4, 1: 0.3}})
+    assert {each[:2] for each in epochs_seen(**options)} == {(2, 0.1)}

@@ -64,6 +64,7 @@ ACCEPTED: list[dict[str, Any]] = [
     {"architecture": "gossip", "algorithm": "median"},
     {"architecture": "async", "per_round": 2},
     {"architecture": "local"},
+    {"metric": "loss", "metric_mode": "max"},
     {"lr": {0: 0.1, 2: 0.01}, "epochs": {0: 2, 1: 1}},
     {"architecture": "released_star.Star", "updates": "int8"},
 ]
@@ -76,6 +77,8 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("per_round", {"architecture": "hierarchy", "per_round": 0.5}),
     ("per_round", {"architecture": "released_star.Star", "per_round": 2}),
     ("schedules", {"architecture": "gossip", "lr": {0: 0.1, 2: 0.01}}),
+    ("schedules on demand", {"rounds": 10**9, "patience": 2, "lr": {0: 0.1, 2: 0.01}}),
+    ("merger", {"merger": "krum"}),
     ("enough", {"architecture": "hierarchy", "enough": 0.5}),
     ("at_least", {"architecture": "gossip", "at_least": 1}),
     ("deadline_s", {"architecture": "gossip", "deadline_s": 9}),

@@ -155,7 +155,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         )
     if type(architecture) not in ARCHITECTURES.values():
         rates = value_at(setup.options, "schedules", "lr")
-        if rates and not any(type(each.value) is list and each.value == rates for each in settings(layout)):
+        if rates and not any(type(it.value) is type(rates) and it.value == rates for it in settings(layout)):
             raise option_error(
                 "architecture", f"is {name}, whose 'build' gives the schedule of 'lr' to no role"
             )
@@ -171,7 +171,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
 def _with_check_of_options(
     layout: Mapping[str, Any], actor: str, setup: Setup, name: str
 ) -> Mapping[str, Any]:
-    """Return a user's layout, whose coordinator on `actor` stops if it ignores an option that only it has.
+    """Return a user's layout, whose coordinator on `actor` notices if it ignores an option only it has.
 
     Raises:
         ValueError: the architecture of this `name` gives the run's merger or update steps to no role at all.

@@ -5,13 +5,16 @@ The parameters of the module's `forward` and of the loss tell which of the two g
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from roleml.experiments.short_form.architecture import architecture_of
 from roleml.experiments.short_form.plan import Plan
-from roleml.library.data.data import Data
+from roleml.library.architectures.pooled import Pooled
+from roleml.library.data.data import Data, not_warning
 from roleml.library.data.dataset_items import fields_of
 from roleml.library.models.fields import LABELS
+from roleml.shared.errors import option_error
 
 if TYPE_CHECKING:
     from roleml.library.models.torch.calls import CallSignature
@@ -152,3 +155,35 @@ def _divide_dict(
         return inputs, label_keys
     remaining = [key for key in numeric_keys if key not in inputs]
     return inputs, [*label_keys, *remaining]
+
+
+def drop_last_warnings(plan: Plan) -> list[str]:
+    """Return a warning if `drop_last` leaves some simulated clients without a batch.
+
+    Raises:
+        ValueError: no client has a whole batch, so nothing would be trained.
+    """
+    data = plan.data
+    if data is None or not data.options.drop_last or plan.options.script:
+        return []
+    clients: Sequence[int | None] = range(len(data.clients))
+    if isinstance(architecture_of(plan), Pooled):
+        clients = [None]
+    batch_size = data.options.batch_size
+    sizes = [size for client in clients if (size := data.size("train", client))]
+    with not_warning(data.warnings):  # a sampler may draw more samples than its client has
+        idle = sum(
+            not data.batches("train", client).number_of_batches
+            for client in clients
+            if 0 < data.size("train", client) < batch_size
+        )
+    if not idle:
+        return []
+    advice = f"make 'batch_size' at most {min(sizes)}, or write 'drop_last: false'"
+    if idle == len(sizes):
+        raise option_error(
+            "drop_last", f"leaves nothing to train on, since no client has {batch_size} samples; {advice}"
+        )
+    return [
+        f"{idle} of {len(sizes)} clients do not train, since 'drop_last' drops their only batch; {advice}"
+    ]

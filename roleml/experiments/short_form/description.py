@@ -49,6 +49,8 @@ class MethodDescription:
     algorithm: Any = None
     #: the metric that chooses the model
     metric: str | None = None
+    #: "min" or "max", if the user has said which values of the metric are better
+    mode: str | None = None
     patience: int | None = None
     scores: Sequence[str] | None = None
     evaluate_every: int | None = None

@@ -50,6 +50,8 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         metric = None
     elif needs_clients and clients_may_evaluate:
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
+    if options.metric is None:
+        plan.refuse({"metric_mode"}, "without 'metric'")
     scores = _choose_scores(plan, model, metric)
     _refuse_scores_of_other_task(plan, model, scores)
     has_scores = findings.get("match", "each") is not None and not options.evaluate
@@ -57,6 +59,7 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         scores += summary_scores(plan.schema, model["class"], scores)
     return {
         "metric": metric,
+        "mode": options.metric_mode,
         "patience": options.patience,
         "scores": scores or None,
         "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,

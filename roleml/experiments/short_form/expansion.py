@@ -44,7 +44,7 @@ from roleml.experiments.short_form.methods import (
 from roleml.experiments.short_form.models import model_of
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short, run_section
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.schedules import rate_schedules
+from roleml.experiments.short_form.schedules import MOST_LISTED_ROUNDS, rate_schedules, schedule_config
 from roleml.experiments.short_form.testing import compile_test, with_stored_preprocessing
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
 from roleml.library.architectures import ClientNames, Setup
@@ -52,7 +52,8 @@ from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.schedules import is_on_demand, needs_function
+from roleml.library.rounds.stopping import require_known_direction
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
 from roleml.runs.notes import RunNotes
@@ -60,6 +61,7 @@ from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
+from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.importing import as_definition, importing_from
 from roleml.shared.launchers import launcher_command
 from roleml.shared.system_errors import is_disk_full
@@ -126,8 +128,8 @@ def compile_plan(plan: Plan, config: Mapping[str, Any]) -> Compiled:
                 samples=description.samples,
             )
         metric = description.method.metric
-        if value_at(changes, "roles", actor, "coordinator", "options", "mode") is None:
-            Goal(metric if isinstance(metric, str) else None)  # raises unless it knows if higher is better
+        if isinstance(metric, str) and description.method.mode is None:
+            require_known_direction(metric, "metric_mode")
         return Compiled(result, replace(description, assumed=plan.assumed, notes=_client_names_in(plan)))
 
 
@@ -195,6 +197,7 @@ def planning(
         tries: if True, run the model on a few samples to choose the format of the batches.
         decisions: the stored guesses of a run that is resumed. They replace new guesses.
     """
+    avoid_inherited_threads()
     check_options(config, marks)
     problems = Problems(marks)
     form = form_of(config)
@@ -299,11 +302,13 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
     schedules = None
     if plan.rates and model is not None:
         schedules = rate_schedules(plan.rates, model)
+        schedules["lr"] = schedule_config("lr", options.lr, plan.rates, options.rounds)
+    epochs = schedule_config("epochs", options.epochs, plan.epochs, options.rounds)
     other_options: Config = {
         "clients": None,
-        "epochs": plan.epochs,
+        "epochs": epochs,
         "schedules": schedules,
-        "baselines": _baseline_options(plan, clients, schedules),
+        "baselines": _baseline_options(plan, clients, epochs, schedules),
     }
     other_options |= participation_options(plan, architecture, steps)
 
@@ -381,7 +386,9 @@ def _dataset_configs(plan: Plan, *, of_clients: bool) -> Config:
     return datasets
 
 
-def _baseline_options(plan: Plan, clients: ClientNames, schedules: Config | None) -> Config | None:
+def _baseline_options(
+    plan: Plan, clients: ClientNames, epochs: Any, schedules: Config | None
+) -> Config | None:
     """Return the coordinator's options for the local-only and pooled baselines, or None if they are off.
 
     Raises:
@@ -400,8 +407,14 @@ def _baseline_options(plan: Plan, clients: ClientNames, schedules: Config | None
         )
     if plan.options.script or not plan.has("test"):
         raise option_error("baselines", "needs a 'model' without 'script', and a test part at the clients")
+    if any(is_on_demand(each) and needs_function(each) for each in (epochs, value_at(schedules, "lr"))):
+        raise option_error(
+            "baselines",
+            f"can follow a function as a schedule for at most {MOST_LISTED_ROUNDS:,} rounds; lower 'rounds', "
+            "or write a schedule such as {0: 0.1, 20: 0.01}",
+        )
     names = dict(zip(clients.actors or (), clients.names or (), strict=True))
-    baselines: Config = {"epochs": plan.epochs, "schedules": schedules}
+    baselines: Config = {"epochs": epochs, "schedules": schedules}
     if any(actor != name for actor, name in names.items()):
         baselines["names"] = names
     return without_empty(baselines)
@@ -459,7 +472,9 @@ def _round_options(plan: Plan, method: Method, model: Config | None, steps: list
     }
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
-        plan.refuse({"metric", "patience"}, "without 'model' and 'data', with which the server tests")
+        plan.refuse(
+            {"metric", "metric_mode", "patience"}, "without 'model' and 'data', with which the server tests"
+        )
     else:
         round_options |= evaluation_options(plan, method, Pipeline(steps), model)
     return MethodDescription(**round_options, updates=steps or None)

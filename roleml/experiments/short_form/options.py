@@ -258,6 +258,13 @@ class Training(DataOptions):
             group=HelpGroup.TESTING,
         ),
     ] = None
+    metric_mode: Annotated[
+        Literal["min", "max"] | None,
+        Option(
+            "min if low values of your own 'metric' are better, and max if high ones are",
+            group=HelpGroup.TESTING,
+        ),
+    ] = None
     scores: Annotated[
         Sequence[str] | None,
         Option("further metrics to report, such as f1 and auc", group=HelpGroup.TESTING, in_tests="used"),

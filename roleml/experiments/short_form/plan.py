@@ -152,7 +152,7 @@ class Plan:
 
     @cached_property
     def epochs(self) -> int | list[int]:
-        """The epochs of a round, or with a schedule those of each round. Raises ValueError if it is wrong."""
+        """The epochs of a round, or with a schedule `epochs_by_round`. Raises ValueError if it is wrong."""
         if is_schedule(self.options.epochs):
             return epochs_by_round(self.options.epochs, self.options.rounds)
         return int(self.options.epochs)
@@ -161,12 +161,13 @@ class Plan:
     def total_epochs(self) -> int:
         """The epochs of a client that takes part in all rounds."""
         if isinstance(self.epochs, list):
-            return sum(self.epochs)
+            later_rounds = self.options.rounds - len(self.epochs)  # for a very long run, this is an estimate
+            return sum(self.epochs) + later_rounds * self.epochs[-1]
         return self.options.rounds * self.epochs
 
     @cached_property
     def rates(self) -> list[float] | None:
-        """The learning rate of each round, or None without a schedule. Raises ValueError if it is wrong."""
+        """The result of `rates_by_round`, or None without a schedule. Raises ValueError if it is wrong."""
         if is_schedule(self.options.lr):
             return rates_by_round(self.options.lr, self.options.rounds)
         return None

@@ -1,26 +1,29 @@
 """The options `lr` and `epochs` as schedules.
 
 Their values are computed before the run. So a wrong value is refused early, and neither a hub nor a site
-needs the user's function.
+needs the user's function. Only a very long run, as with `patience`, computes them on demand.
 """
 
 from __future__ import annotations
 
 import inspect
-import math
 from collections.abc import Mapping
-from numbers import Real
 from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.library.compat import declared
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.optimizers import BASE_LR
-from roleml.library.rounds.schedules import Schedule
+from roleml.library.rounds.schedules import ON_DEMAND, OnDemand
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
+
+#: The configuration of a longer run has its schedules themselves, and not their values.
+MOST_LISTED_ROUNDS = 100_000
+#: the number of rounds of such a run whose values are checked before it begins
+CHECKED_ROUNDS = 1000
 
 
 def is_schedule(value: Any) -> bool:
@@ -29,29 +32,43 @@ def is_schedule(value: Any) -> bool:
 
 
 def epochs_by_round(written: Any, rounds: int) -> list[int]:
-    """Return the epochs of each round. A named schedule is rounded. Raises ValueError for a wrong value."""
-    values, is_named = _evaluate("epochs", written, rounds)
-    if is_named:
-        return [max(1, round(value)) for value in values]
-    for number, value in enumerate(values):
-        if value < 1 or not value.is_integer():
-            raise option_error("epochs", f"is {value:g} in round {number}; write an integer of at least 1")
-    return list(map(int, values))
+    """Return the epochs of each round, or of a very long run's first ones. Raises ValueError if wrong."""
+    return list(map(int, _evaluate("epochs", written, rounds)))
 
 
 def rates_by_round(written: Any, rounds: int) -> list[float]:
-    """Return the learning rate of each round. Raises ValueError for a wrong value."""
-    values, _ = _evaluate("lr", written, rounds)
-    for number, value in enumerate(values):
-        if value < 0:
-            raise option_error("lr", f"is {value:g} in round {number}; write a rate that is not negative")
+    """Return the rate of each round, or of a very long run's first ones. Raises ValueError if wrong."""
+    values = _evaluate("lr", written, rounds)
     if not any(values):
         raise option_error("lr", "is 0 in all rounds, so nothing would be learnt; write a rate above 0")
     return values
 
 
-def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool]:
-    """Return an option's finite number for each round, and whether its schedule has a name like `cosine`."""
+def schedule_config(option: str, written: Any, values: Any, rounds: int) -> Any:
+    """Return `lr` or `epochs` for a role: its computed `values`, or an `OnDemand` if they lack rounds."""
+    if not isinstance(values, list) or len(values) == rounds:
+        return values
+    if isinstance(written, Mapping):  # as in a stored configuration
+        written = {str(key): value for key, value in written.items()}
+    options = {"option": option, "schedule": written}
+    if _parse(option, written, rounds).schedule.is_named:
+        options["length"] = rounds
+    return {"type": ON_DEMAND, "options": options}
+
+
+def _evaluate(option: str, written: Any, rounds: int) -> list[float]:
+    """Return an option's checked value for each of the rounds that are computed before the run."""
+    value_in = _parse(option, written, rounds)
+    if rounds <= MOST_LISTED_ROUNDS or isinstance(written, list | tuple):
+        return list(map(value_in, range(rounds)))
+    if isinstance(written, Mapping) and "type" not in written:
+        for step in written:  # a wrong value of a later step is refused now
+            value_in(int(step))
+    return list(map(value_in, range(CHECKED_ROUNDS)))
+
+
+def _parse(option: str, written: Any, rounds: int) -> OnDemand:
+    """Return the function that gives an option's value in a round. Raises ValueError for a wrong form."""
     if type(written) is str and "." not in written:
         written = {"type": written}
     if is_instance_by_name(with_objects(written), "keras.optimizers.schedules", "LearningRateSchedule"):
@@ -59,19 +76,11 @@ def _evaluate(option: str, written: Any, rounds: int) -> tuple[list[float], bool
     if isinstance(written, Mapping):
         _check_keys(option, written)
     try:
-        schedule = Schedule(with_objects(written), rounds)
-        schedule.require_rounds(rounds)
-        values = [_value_in_round(schedule, number) for number in range(rounds)]
+        parsed = OnDemand(option, with_objects(written), rounds)
+        parsed.schedule.require_rounds(rounds)
     except (ConfigError, ValueError, TypeError, ArithmeticError, LookupError) as error:
         raise option_error(option, f"is neither a number nor a valid schedule: {error}") from error
-    for number, value in enumerate(values):
-        if isinstance(value, bool) or not isinstance(value, Real) or not math.isfinite(value):
-            raise option_error(
-                option,
-                f"is {value!r} in round {number}; a schedule gives a finite number for each round, as in "
-                "[3, 2, 1], {0: 3, 10: 1} or {type: cosine, options: {start: 3}}",
-            )
-    return list(map(float, values)), schedule.is_named
+    return parsed
 
 
 def _check_keys(option: str, written: Mapping[Any, Any]) -> None:
@@ -81,17 +90,6 @@ def _check_keys(option: str, written: Mapping[Any, Any]) -> None:
             raise option_error(option, f"has the key {key!r} beside 'type'; move it into 'options'")
         if "type" not in written and not str(key).isdigit():
             raise option_error(option, f"has the key {key!r}; write rounds from 0, or 'type' and 'options'")
-
-
-def _value_in_round(schedule: Schedule, number: int) -> Any:
-    """Return a schedule's value in a round. A tensor without dimensions becomes a number."""
-    try:
-        value = schedule(number)
-    except (ArithmeticError, LookupError) as error:
-        raise ValueError(f"{error} in round {number}") from error
-    if getattr(value, "ndim", None) == 0:
-        return value.item()
-    return value
 
 
 def base_rate(rates: list[float]) -> float:

@@ -11,6 +11,7 @@ from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in
 from roleml.library.models.frameworks import KERAS, LIGHTNING, TORCH_WRAPPERS
 from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
+from roleml.library.rounds.schedules import is_on_demand
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
@@ -24,6 +25,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "test_only": "tester" in map(class_of, roles),
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
+        "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
         "named parameters": any(map(_has_optimizer_with_names, models)),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),

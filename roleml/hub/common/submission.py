@@ -49,6 +49,7 @@ FEATURES = (
     "linear models",
     "merger",
     "schedules",
+    "schedules on demand",
     "named parameters",
     "per_round",
     "enough",

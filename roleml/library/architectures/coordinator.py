@@ -16,6 +16,7 @@ from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.applied_options import OptionCheck, applied_options
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.current_client import round_hint
 from roleml.library.rounds.metrics import Mode
@@ -31,7 +32,6 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.schedules import Schedule
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
-from roleml.library.rounds.server_step import applied_options
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
@@ -64,7 +64,7 @@ class Coordinator(BaseCoordinator):
     def __init__(
         self,
         rounds: int | None = None,
-        epochs: int | Sequence[int] = 1,
+        epochs: int | Sequence[int] | Mapping[str, Any] = 1,
         algorithm: Any = "fedavg",
         optimizer: Any = None,
         merger: Any = None,
@@ -90,18 +90,18 @@ class Coordinator(BaseCoordinator):
         """`Participation` and `FLCoordinator` explain the other options.
 
         Args:
-            epochs: the passes of a client over its data, each time that it trains; or a list with the
-                passes in each round.
+            epochs: the passes of a client over its data, each time that it trains; or a `Schedule`, such as
+                a list with the passes in each round.
             optimizer: the server's optimiser, such as `fedadam`: see `make_optimizer`.
             merger: a robust merger, such as `median`: see `merger_factory`.
-            must_apply: the names of options, such as "merger", that only this role has got. The run stops
-                if its first round has not applied one of them.
+            must_apply: the names of options, such as "merger", that only this role has got. The run warns
+                if its training ignores one of them, and stops if that option protects the clients.
             schedules: further options of the clients' training, such as `lr`, each as a `Schedule`.
         """
         self.__schedules = {name: Schedule(value) for name, value in (schedules or {}).items()}
-        if isinstance(epochs, Sequence):
+        if isinstance(epochs, Sequence | Mapping):
             self.__schedules["num_epochs"] = Schedule(epochs)
-            epochs = epochs[0]
+            epochs = cast(int, self.__schedules["num_epochs"](0))
         self.epochs = epochs
         """The passes of a client over its data in the current round."""
         self.aggregation = Aggregation(
@@ -125,8 +125,8 @@ class Coordinator(BaseCoordinator):
         Coordinator.runner.put(self, self._round_runner)
         # a subclass may have taken an option for itself
         given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
-        self.__must_apply = [name for name in must_apply if given.get(name)]
-        self.__must_apply += schedules or ()
+        required = [name for name in must_apply if given.get(name)]
+        self.__option_check = OptionCheck(self, [*required, *(schedules or ())])
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
         self.__cancel_turns: list[Callable[[], object]] = []
@@ -161,9 +161,8 @@ class Coordinator(BaseCoordinator):
         A group is a pair of parameters and clients. A group without an answer keeps its model. The
         quorum and the deadline hold for all groups together: see `RoundRunner.train_groups`.
         """
-        self._round_runner.aggregation = self.aggregation  # a subclass may replace it
         options = Coordinator.training_options(self, this.number)  # an earlier subclass may use this name
-        sums = self._round_runner.train_groups(this, groups, **options)
+        sums = self.aggregation._collect_with(self._round_runner, groups, this, options)
         return [total.next_model() for total in sums]
 
     def training_options(self, number: int) -> dict[str, Any]:
@@ -187,7 +186,7 @@ class Coordinator(BaseCoordinator):
             warn_that_all_failed(self, task, failed)
 
     def mark_applied(self, *options: str) -> None:
-        """Declare that your own code applies options such as "merger", so that the run does not stop."""
+        """Declare that your own code applies options such as "merger", which RoleML cannot see."""
         applied_options(self).update(options)
 
     def run_asynchronously(self, cancel: Callable[[], object]) -> None:
@@ -232,6 +231,7 @@ class Coordinator(BaseCoordinator):
     def _before_rounds(self) -> None:
         self.__trained_ahead = None
         self.aggregation.describe(self.model())
+        self.__option_check.begin(self.model())
         if not self._waits:
             self.pool.wait_for(logger=self.logger)
 
@@ -245,6 +245,7 @@ class Coordinator(BaseCoordinator):
             cancel()
 
     def _test(self, this: Round) -> None:
+        self.__option_check.judge(this, self.model(), self.updates)  # an `Observer` sets its model only now
         self.__current_round = this
         try:
             super()._test(this)
@@ -317,7 +318,7 @@ class Coordinator(BaseCoordinator):
             this.seconds = time.perf_counter() - began_s
             this.waited_s += waited_s
             if not self.__lacks_clients(this, arrivals):
-                self.__require_applied_options()
+                self.__option_check.judge(this, self.model(), self.updates)
                 return this
             if this.failed and not (this.lost or this.late):
                 raise this.failure(this.cohort.known) from this.first_error
@@ -404,15 +405,3 @@ class Coordinator(BaseCoordinator):
     def __is_out_of_time(self, spent_s: float) -> bool:
         """Return True if rounds of this total duration have reached the option `max_seconds`."""
         return self.goal.max_seconds is not None and spent_s >= self.goal.max_seconds
-
-    def __require_applied_options(self) -> None:
-        """Raise ValueError if the rounds so far have ignored one of the options in `must_apply`."""
-        if self.updates.has_unpacked:
-            applied_options(self).add("updates")
-        ignored = [name for name in self.__must_apply if name not in applied_options(self)]
-        if ignored:
-            raise ValueError(
-                f"the first round of {type(self).__name__} has not applied the run's "
-                f"{' and '.join(map(repr, ignored))}. Remove that option, or train with 'train_groups'. "
-                f"If your own code applies it, call self.mark_applied({ignored[0]!r})"
-            )

@@ -195,8 +195,9 @@ class EdgeAggregator(Role):
         options = dict(training)
         by_round = options.pop("by_round", {})  # the options that follow a schedule
         options |= by_round.get(str(this.number), {})
+        groups = [(params, self._runner.available())]
         try:
-            return self._runner.train_or_skip(this, params, **options)
+            return self.aggregation._collect_with(self._runner, groups, this, options, may_skip=True)[0]
         except TooFewClientsError as error:
             if not self.pool.away():
                 raise

@@ -11,6 +11,8 @@ from typing import Any
 
 from roleml.library.architectures.base import FEATURES, Architecture
 from roleml.library.architectures.setup import ClientNames, Setup
+from roleml.library.mergers.robust import MultiKrum, merger_factory
+from roleml.library.rounds.participation import Participation
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 
@@ -32,19 +34,48 @@ class Server(Architecture):
             raise option_error(
                 "per_round", f"is {share}, which is none of {len(names)} clients; write 1 or more"
             )
+        for_krum = _answers_for_krum(setup)
+        quorum = {"at_least": for_krum} if for_krum else {}
         server = {
             "client-selector": "random-selector",
             "configurator": setup.role(
                 "configurator", num_epochs=setup.options["epochs"], hyperparams=setup.options.get("schedules")
             ),
             "aggregator": aggregator_role(setup.options.get("merger"), setup.options.get("optimizer")),
-            "coordinator": setup.coordinator(cls, clients=setup.per_round or 1.0, **of_others),
+            "coordinator": setup.coordinator(cls, clients=setup.per_round or 1.0, **quorum, **of_others),
         }
         return {
             "profiles": [{"name": "server"}],
             "roles": {ClientNames.ALL: {"trainer": setup.trainer("server")}, "server": server},
             "relationship_rules": {"server": {"client": f"{ClientNames.ALL}/trainer"}},
+            "fleet": quorum,
         }
+
+
+def _answers_for_krum(setup: Setup) -> int | None:
+    """Return the `at_least` that Krum needs, or None if the user's value or half of the cohort holds.
+
+    Raises:
+        ValueError: a round has fewer answers than Krum needs.
+    """
+    make_merger = merger_factory(setup.options.get("merger"))
+    merger = make_merger and make_merger()
+    if not isinstance(merger, MultiKrum) or "at_least" in setup.options:
+        return None
+    participation = Participation(setup.per_round or 1.0, setup.options.get("enough"))
+    if setup.clients.names is not None:
+        cohort = participation.cohort_size(len(setup.clients.names))
+    elif isinstance(setup.per_round, int):
+        cohort = setup.per_round
+    else:  # the number of sites is not known yet
+        return merger.least
+    enough, usual = participation.quorum_sizes(cohort)
+    if enough < merger.least:
+        raise ValueError(
+            f"Krum needs {merger.least} models to tolerate {merger.f} bad ones, and a round has {enough}; "
+            "let more clients answer in each round, or use the merger 'median'"
+        )
+    return merger.least if usual < merger.least else None
 
 
 def aggregator_role(merger: Any = None, optimizer: Any = None) -> dict[str, Any]:

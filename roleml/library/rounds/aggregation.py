@@ -32,6 +32,9 @@ from roleml.shared.errors import option_error
 class Aggregation(ServerStep):
     """The algorithm, the steps for updates, the merger and the optimiser of a server, with their state."""
 
+    #: during `_collect_with`: the runner of the role, and its method that trains groups
+    __collecting: tuple[RoundRunner, Callable[..., list[PartialSum]]] | None = None
+
     def __init__(
         self,
         role: Role,
@@ -175,14 +178,39 @@ class Aggregation(ServerStep):
         """Let each group of clients train its model, and return their sums. `this` gets the outcomes.
 
         `key` and `waits` are those of `ClientPool.ask`, and `options` those of `PartialSum.requests`. A group
-        that is too small for a secure sum is not asked.
+        that is too small for a secure sum is not asked. `Coordinator.train_groups` and the aggregators of a
+        hierarchy call this method, which then keeps their options for participation.
 
         Raises:
             ValueError: a client is in two groups, or the groups would share the state of one server.
         """
+        if self.__collecting is not None:
+            runner, train = self.__collecting
+            with runner.calling_with(key, waits=waits):
+                return train(this, groups, **options)
         runner = RoundRunner(self)
         runner.begin_round(this.number, key, waits=waits)
         return runner.train_groups(this, groups, **options)
+
+    def _collect_with(
+        self,
+        runner: RoundRunner,
+        groups: Sequence[Group],
+        this: Round,
+        options: Mapping[str, Any],
+        *,
+        may_skip: bool = False,
+    ) -> list[PartialSum]:
+        """Call `collect`, which a subclass may override, with the cohort, quorum and deadline of a runner.
+
+        With `may_skip`, each group trains as in `RoundRunner.train_or_skip`.
+        """
+        runner.aggregation = self  # a role may have replaced its aggregation
+        self.__collecting = (runner, runner.train_or_skip_each if may_skip else runner.train_groups)
+        try:
+            return self.collect(groups, this, key=runner.next_key(), waits=runner.waits, **options)
+        finally:
+            self.__collecting = None
 
     def trained_params(self, answer: Mapping[str, Any], sent: Any, architecture: str) -> Any:
         """Return the checked parameters in a trainer's answer to `train2`, for a peer that uses no sum.

@@ -73,6 +73,12 @@ class _Call(NamedTuple):
     since_s: float
 
 
+def called_tasks(role: Role) -> set[str]:
+    """Return the mutable set of the tasks that a role has called through `Answers`."""
+    tasks: set[str] = vars(role).setdefault("_roleml_called_tasks", set())
+    return tasks
+
+
 class Answers:
     """Calls of a task at many clients. Yields the outcome of each client.
 
@@ -128,6 +134,8 @@ class Answers:
 
         An `absent` client is not called twice: its first call is waited for again.
         """
+        if messages:
+            called_tasks(self._role).add(self._channel)
         now = time.monotonic()
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back

@@ -60,6 +60,7 @@ class Baselines:
 
         Return the main `metric`; for each of the `clients`, its test `samples` and the metrics of each
         model; and the `mean` of these metrics over the samples of the clients that have tested all models.
+        If the user has said which values of the metric are better, that is its `mode`.
         """
         clients = self._pool.online()
         alone = [RoleInstanceID(each.actor_name, ALONE) for each in clients]
@@ -97,6 +98,7 @@ class Baselines:
             or next((name for name in ("accuracy", *means["common"]) if name in means["common"]), "loss"),
             "clients": {self._names.get(actor, actor): row for actor, row in rows.items()},
             "mean": means,
+            **({"mode": goal.mode} if goal.mode else {}),
         }
 
     def _collect_tests(

@@ -12,6 +12,7 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.core.actor.meter import Meter
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service
 from roleml.core.role.elements import Element
@@ -39,6 +40,11 @@ from roleml.shared.accounting.scopes import measuring, working_for
 from roleml.shared.added import Added
 from roleml.shared.errors import option_error
 from roleml.shared.waiting import is_clock_virtual
+
+_NOTHING_TO_TRAIN_ON = (
+    "a round has trained nothing, since none of its clients had a batch; with 'drop_last', make "
+    "'batch_size' smaller than their number of samples"
+)
 
 
 class BaseCoordinator(Role):
@@ -238,6 +244,8 @@ class BaseCoordinator(Role):
                 self.require(progress.rounds_done, f"{self.id} cannot begin a run: {reason}")
                 break
             self._round_runner.warn_of_long_wait(this)
+            if this.empty and not (this.answers or this.late_answers):
+                warn_once(self.logger, _NOTHING_TO_TRAIN_ON)
             self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)

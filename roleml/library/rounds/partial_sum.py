@@ -21,12 +21,13 @@ from roleml.library.models.frozen import changed_frozen_error, first_frozen_valu
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.backend import Summed, backend_of, is_summed
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
 from roleml.library.rounds.compat import count_without_meter
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_step import ServerStep, applied_options
+from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error

@@ -6,6 +6,7 @@ import itertools
 import math
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any, Literal, Protocol
 
@@ -19,6 +20,7 @@ from roleml.library.compat import declared
 from roleml.library.mergers.server import ServerOptimizer
 from roleml.library.rounds.absences import LONG_WAIT_S, Absences
 from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.grouped_sums import GroupedSums
@@ -30,7 +32,6 @@ from roleml.library.rounds.quorum import AnswerCount, Quorum
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.selection import Selector, draw_up_to, select_from_groups, select_from_pool
-from roleml.library.rounds.server_step import applied_options
 from roleml.library.updates.step import Cohort
 from roleml.shared.deadline import Deadline
 
@@ -129,6 +130,17 @@ class RoundRunner:
             return ""
         return next(self._keys)
 
+    @contextmanager
+    def calling_with(self, key: str, *, waits: bool) -> Iterator[None]:
+        """Within a block, replace the `keys` and `waits` of `begin_round`."""
+        before = (self._keys, self.waits)
+        self._keys = itertools.repeat(key)
+        self.waits = waits
+        try:
+            yield
+        finally:
+            self._keys, self.waits = before
+
     def available(self, pool: ClientPool | None = None) -> list[RoleInstanceID]:
         """Return the clients, or the members of another `pool`, that are online or that rounds wait for."""
         pool = pool or self._pool
@@ -215,9 +227,17 @@ class RoundRunner:
         Other groups must not wait for this one. So if the cohort and its replacements give fewer than
         `at_least` answers, the sum is empty.
         """
+        return self._train_or_skip(this, (params, self.available()), options)
+
+    def train_or_skip_each(self, this: Round, groups: Sequence[Group], **options: Any) -> list[PartialSum]:
+        """Work like `train_or_skip` for each of these groups in turn, and return their sums."""
+        return [self._train_or_skip(this, group, options) for group in groups]
+
+    def _train_or_skip(self, this: Round, group: Group, options: Mapping[str, Any]) -> PartialSum:
+        """Do the work of `train_or_skip` with a cohort from the clients of one group."""
         size = self._cohort_size()
         enough, at_least = self.participation.quorum_sizes(size, self._fewest_updates())
-        clients = self.available()
+        params, clients = group
         if len(clients) < at_least:
             clients = []
         sums = self._begin_sums(this, [(params, clients)], size, enough, at_least)

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from numbers import Real
 from typing import Annotated, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import FUNCTION, Anything, Either, Kind, ListOf, MappingOf, Number
 from roleml.library.rounds.decays import DECAYS, Decay, make_decay
+from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
+#: the `type` of an `OnDemand` in a configuration
+ON_DEMAND = "on-demand"
 _STEPS = MappingOf(Anything(), Anything(), "rounds to numbers")
 #: The annotation of an option that is a number, or a `Schedule` of numbers.
 ScheduledNumber = Annotated[Any, Either((Number(), ListOf(Number(), "numbers"), _STEPS, FUNCTION))]
@@ -68,6 +73,8 @@ class Schedule:
         #: all possible values, if they are known without calling a function
         self.values: list[Any] = list(value) if isinstance(value, list | tuple) else [value]
         self._function: Callable[[int], Any] | None = None
+        if is_on_demand(value):
+            value = OnDemand(**value["options"])
         if _describes_object(value) and isinstance(value["type"], str) and "." not in value["type"]:
             value = make_decay(value["type"], value.get("options") or {}, rounds)
         #: True for a schedule such as `cosine`
@@ -99,6 +106,60 @@ class Schedule:
                 f"the schedule {self._value} has {len(self._value)} values for {rounds} rounds; add values, "
                 "or write {0: first, 10: later} to give the round from which each one holds"
             )
+
+
+class OnDemand:
+    """The user's schedule for `lr` or `epochs`, whose values are computed and checked round by round.
+
+    `length` is the number of rounds for a named schedule, such as `cosine`.
+    """
+
+    def __init__(self, option: str, schedule: Any, length: int | None = None) -> None:
+        self._option = option
+        self.schedule = Schedule(schedule, length)
+
+    def __call__(self, number: int) -> float:
+        """Return the value in a round. Named schedules of epochs are rounded. Raises ValueError if wrong."""
+        value = self._finite_value(number)
+        if self._option == "lr":
+            if value < 0:
+                raise option_error("lr", f"is {value:g} in round {number}; write a rate that is not negative")
+            return value
+        if self.schedule.is_named:
+            return max(1, round(value))
+        if value < 1 or not value.is_integer():
+            raise option_error("epochs", f"is {value:g} in round {number}; write an integer of at least 1")
+        return int(value)
+
+    def _finite_value(self, number: int) -> float:
+        """Return the schedule's value in a round. A tensor without dimensions becomes a number."""
+        try:
+            value = self.schedule(number)
+        except (ValueError, TypeError, ArithmeticError, LookupError) as error:
+            text = f"is neither a number nor a valid schedule: {error} in round {number}"
+            raise option_error(self._option, text) from error
+        if getattr(value, "ndim", None) == 0:
+            value = value.item()
+        if isinstance(value, bool) or not isinstance(value, Real) or not math.isfinite(value):
+            raise option_error(
+                self._option,
+                f"is {value!r} in round {number}; a schedule gives a finite number for each round, as in "
+                "[3, 2, 1], {0: 3, 10: 1} or {type: cosine, options: {start: 3}}",
+            )
+        return float(value)
+
+
+def is_on_demand(value: Any) -> bool:
+    """Return True if a value of a configuration describes an `OnDemand`."""
+    return _describes_object(value) and value["type"] == ON_DEMAND
+
+
+def needs_function(on_demand: Mapping[str, Any]) -> bool:
+    """Return True unless the configuration of an `OnDemand` has only steps, or a schedule with a name."""
+    schedule = on_demand["options"]["schedule"]
+    if _describes_object(schedule):
+        return schedule["type"] not in list(DECAYS)
+    return not _values_by_round(schedule)
 
 
 def _describes_object(value: Any) -> bool:

@@ -21,14 +21,9 @@ from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, restore_integer_type
 from roleml.library.models.frozen import first_frozen_values
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
+from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
-
-
-def applied_options(role: Role) -> set[str]:
-    """Return the mutable set of the options, such as "merger", that any sum of this role has applied."""
-    applied: set[str] = vars(role).setdefault("_roleml_applied_options", set())
-    return applied
 
 
 class ServerStep:

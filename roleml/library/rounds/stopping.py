@@ -144,6 +144,16 @@ def leave_best_so_far(role: object) -> dict[str, Any] | None:
     return result
 
 
+def require_known_direction(metric: str, option: str) -> None:
+    """Raise ValueError unless a metric's name tells which values are better. The advice names `option`."""
+    if mode_of(metric) is None:
+        raise option_error(
+            "metric",
+            f"is {metric}, and RoleML does not know whether low or high values are better; "
+            f"add '{option}: min' or '{option}: max'{did_you_mean(plain_name(metric), USUAL)}",
+        )
+
+
 @dataclass(frozen=True)
 class Goal:
     """The metric that defines the best round, and conditions that end a run early. All are optional.
@@ -168,12 +178,8 @@ class Goal:
                 raise option_error(name, "needs the option 'metric', such as accuracy")
         if self.mode not in (None, *MODES):
             raise option_error("mode", f"is {self.mode!r}; write min if low values are better, or max")
-        if self.metric is not None and self.mode_of(self.metric) is None:
-            raise option_error(
-                "metric",
-                f"is {self.metric}, and RoleML does not know whether low or high values are better; "
-                f"add 'mode: min' or 'mode: max'{did_you_mean(plain_name(self.metric), USUAL)}",
-            )
+        if self.metric is not None and self.mode is None:
+            require_known_direction(self.metric, "mode")
 
     def mode_of(self, metric: str) -> Mode | None:
         """Return the direction of a metric, of the server or of a client. None if it is unknown."""

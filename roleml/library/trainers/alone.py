@@ -15,6 +15,7 @@ from roleml.core.role.types import Message
 from roleml.library.compat import validation_data
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.rounds.local_training import Request
+from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.scoring.tally import Tally
@@ -105,9 +106,12 @@ class LoneRun:
 
     def _options_of_round(self, number: int) -> dict[str, Any]:
         options = {ROUND_HINT: number}
-        # not a `Schedule`, since a message must not name a function to import
         for name, value in {"num_epochs": self.num_epochs, **(self.schedules or {})}.items():
-            options[name] = value[number] if isinstance(value, Sequence) else value
+            if isinstance(value, Sequence):
+                value = value[number]
+            elif is_on_demand(value) and not needs_function(value):  # a message must not name one to import
+                value = Schedule(value)(number)
+            options[name] = value
         return options
 
     def _validation_metrics(self, evaluate: _Task) -> dict[str, Any]:

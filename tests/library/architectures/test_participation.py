@@ -15,6 +15,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.experiments.validation import validate
 from roleml.library.architectures import Coordinator, Turns
 from roleml.runs.reading.contributions import count_contributions, describe_imbalance
+from roleml.runs.reading.reader import Reader
 from roleml.simulation import run
 from tests.library.architectures.absent import (
     ARCHITECTURES,
@@ -251,9 +252,10 @@ def test_an_option_that_cannot_be_honoured_is_refused(name, options, text):
 @pytest.mark.parametrize(
     ("option", "value"), [("updates", "int8"), ("merger", "median"), ("deadline_s", 5), ("per_round", 2)]
 )
-def test_a_run_stops_if_its_first_round_has_ignored_an_option(option, value, tmp_path):
-    with pytest.raises(HandlerError, match=f"ByHand has not applied the run's '{option}'"):
-        run(experiment_with(kind(OWN, role="ByHand"), **{option: value}), record=tmp_path / "run")
+def test_a_run_stores_a_warning_if_its_training_has_ignored_an_option(option, value, tmp_path):
+    run(experiment_with(kind(OWN, role="ByHand"), **{option: value}), record=tmp_path / "run")
+    (warning,) = (text for text in Reader(tmp_path / "run").read().warnings if "not applied" in text)
+    assert f"round 1 of ByHand has not applied the run's '{option}'" in warning
 
 
 def test_an_architecture_that_drops_the_merger_is_refused():

@@ -62,7 +62,6 @@ def test_poisson_sampling_waits_for_all_and_needs_nobody(share: float, expected:
         ((0.0, 1.0, 1), True, "write a share"),
         ((1.5, 1.0, 1), True, "write a share"),
         ((0.5, 0.9, 1), True, "quick clients would win"),
-        ((0.5, 1, 1), True, "quick clients would win"),
     ],
 )
 def test_an_impossible_number_of_clients_is_named(given: Any, poisson: bool, error: str) -> None:
@@ -331,3 +330,8 @@ def test_the_control_variate_is_the_weighted_mean_of_all_clients_or_begins_anew(
         assert resumed.state() == {"control": {}, "counted": {}}
     else:
         assert resumed.state()["control"]["w"] == pytest.approx([control])
+
+
+@pytest.mark.parametrize("enough", [1, 1.0])
+def test_poisson_sampling_waits_for_all_with_either_spelling_of_one(enough: float) -> None:
+    assert sizes(0.5, enough, 0.5, 10, poisson=True) == (5, 10, 0)
