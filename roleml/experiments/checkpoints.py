@@ -18,6 +18,7 @@ from roleml.experiments.short_form.decisions import DECISIONS, Decisions
 from roleml.experiments.short_form.options import FEDERATED, form_of
 from roleml.experiments.short_form.recorded_options import are_same_options, short_options
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.runs.compare.differences import differing_settings
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
 from roleml.runs.json_values import plain
@@ -115,6 +116,8 @@ class StartingPoint:
             saved = replace(self.saved, options=self.saved.find_options(self.folder))
             saved = Saved(**with_current_name(asdict(saved), model))
             is_same = are_same_options(saved.options, options)
+            if is_same:
+                _refuse_rounds_beyond_budget(saved, current, self.folder)
             saved.require_same(
                 current, self.folder, derived=self._derived_settings(), has_same_options=is_same
             )
@@ -202,6 +205,18 @@ class StartingPoint:
         if wanted is None or wanted.resolve() in (its_folder, its_folder.with_suffix("")):
             return run.folder
         return None
+
+
+def _refuse_rounds_beyond_budget(saved: Saved, current: Saved, folder: Path) -> None:
+    """Raise CommandError if more rounds would change the noise that protects the clients' records."""
+    before = saved.options or {}
+    if before.get("of") != "records" or value_at(current.options, "rounds") <= before["rounds"]:
+        return
+    if any(names[-1] == "epochs" for names, _ in differing_settings([saved.given, current.given])):
+        raise cannot_continue(
+            folder,
+            f"its noise was chosen so that 'rounds: {before['rounds']}' spends the whole privacy budget",
+        )
 
 
 def _without_decisions(config: Any) -> Any:

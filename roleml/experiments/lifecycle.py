@@ -28,7 +28,12 @@ from roleml.experiments.checkpoints import (
 )
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.saved_model import describe_model, save_predictor, with_model_files
+from roleml.experiments.saved_model import (
+    describe_model,
+    describe_unfinished_model,
+    save_predictor,
+    with_model_files,
+)
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
@@ -78,7 +83,11 @@ def as_run(experiment: Experiment, record: Path | Run | None, execute: Execute) 
             stack.enter_context(tracked(run, experiment.track, shared, models))
         if run.resumed:
             run.keep_earlier([*output_files(experiment.actor_configs().values()), run.folder / PREDICTOR])
-        outcome = execute(experiment, run.folder)
+        with ExitStack() as on_error:
+            if run.earlier_files is None:  # else the model with which it was complete comes back
+                on_error.callback(describe_unfinished_model, experiment, run.folder)
+            outcome = execute(experiment, run.folder)
+            on_error.pop_all()
         run.result = outcome.result
         record_guarantee(run)
         outcome = replace(outcome, result=run.result, run=run)

@@ -123,3 +123,13 @@ def save_predictor(
     except _MODEL_ERRORS as error:
         logger.info("'roleml predict' cannot check that it gets the model of this run: %r", error)
     replace_text(folder / PREDICTOR, json.dumps(content, indent=1, default=plain) + "\n")
+
+
+def describe_unfinished_model(experiment: Experiment, folder: Path) -> None:
+    """Write `predictor.json` for a run that was interrupted or has failed, if its folder has a model."""
+    if not any(folder.glob("model.*")):
+        return
+    try:
+        save_predictor(experiment, folder)
+    except OSError as error:  # it must not hide the reason for the run's end
+        logger.info("'roleml predict' cannot use this run: %s", error)

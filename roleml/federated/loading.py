@@ -29,8 +29,9 @@ def load(
     model_args: Mapping[str, Any] | None = None,
     **options: Any,
 ) -> Predictor:
-    """Return the model of a finished run, which prepares new samples as the training did.
+    """Return the model of a run, which prepares new samples as the training did.
 
+    A run that was interrupted or has failed gives the model that it had then, with a warning.
     The training data are not needed. The run is not unpickled, and no code runs that only it names.
 
     Args:
@@ -68,9 +69,11 @@ def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:
     earlier = run.earlier_files
     if run.state == "complete" or earlier is None:
         description = description_in(folder)
-        if run.state != "complete":  # an earlier version has continued it
+        if run.state != "complete":
             logger.warning(
-                "the run in %s is not complete, but %s; its model may be untested", folder, run.state
+                "the run in %s is not complete, but %s; its model may be untested, or even untrained",
+                folder,
+                run.state,
             )
         return description, folder
     backup = folder / earlier.name  # it exists during the continuation, and after a kill
@@ -90,7 +93,7 @@ def description_in(folder: Path) -> dict[str, Any]:
     Without that file, derive the same dictionary from the run's configuration.
 
     Raises:
-        CommandError: the file is damaged, or it is missing and the run is incomplete or has no model.
+        CommandError: the file is damaged, or it is missing and cannot be derived.
     """
     file = folder / PREDICTOR
     if file.exists():
@@ -102,15 +105,17 @@ def description_in(folder: Path) -> dict[str, Any]:
             raise CommandError(f"{file} cannot be read: it does not describe a model")
         return description
     run = Run.read(folder)
-    if run.state != "complete":
-        reason = f" ({run.reason.splitlines()[0]})" if run.reason else ""
-        raise CommandError(
-            f"the run in {folder} is not complete, but {run.state}{reason}{_usable_run_hint()}"
-        )
+    has_weights = any(folder.glob("model.*"))
     from_config = None
-    if (folder / CONFIG).exists():  # a run of standing devices has its schema there
-        with reading(folder / CONFIG):
+    if (has_weights or run.state == "complete") and (folder / CONFIG).exists():
+        with reading(folder / CONFIG):  # a run of standing devices has its schema there
             from_config = described(load_yaml(folder / CONFIG), read=False)
+    if from_config is None and run.state != "complete":
+        reason = f" ({run.reason.splitlines()[0]})" if run.reason else ""
+        advice = _usable_run_hint()
+        if has_weights:
+            advice = f"; it has weights but no {PREDICTOR}, so pass it to a new training as 'start_from'"
+        raise CommandError(f"the run in {folder} is not complete, but {run.state}{reason}{advice}")
     if from_config is None:
         raise CommandError(
             f"the run in {folder} has no {PREDICTOR}; only a training with 'model' and 'data' can predict"

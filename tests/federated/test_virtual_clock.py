@@ -61,6 +61,21 @@ def test_the_noise_for_privacy_repeats_only_on_request():
     assert noisy(seeded_noise=True) == noisy(seeded_noise=True)
 
 
+@pytest.mark.parametrize("seeded_noise", [False, True])
+def test_a_resumed_run_does_not_repeat_its_earlier_noise(seeded_noise):
+    """The noise is so much larger than the clipped updates that it is nearly all of a round's change."""
+    updates = ["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1000}}]
+    options = {"updates": updates, "seeded_noise": seeded_noise, "checkpoint": "saved", "resume": True}
+    after_rounds = []
+    for rounds in (1, 2, 3):
+        params = train(rounds=rounds, lr=1e-9, model_args={"hidden": [200]}, **options).model.get_params()
+        after_rounds.append(np.concatenate([each.ravel() for each in params.values()]))
+    changes = np.diff(after_rounds, axis=0, prepend=0)
+    assert changes.std(axis=1).min() > 100
+    # independent draws of 1,200 numbers have correlations of about 0.03
+    assert np.corrcoef(changes) == pytest.approx(np.eye(3), abs=0.25)
+
+
 def test_seeded_noise_leaves_no_guarantee_for_its_model_or_a_later_one():
     seeded = train(rounds=1, epsilon=8, seeded_noise=True, output="seeded", quiet=True)
     later = train(rounds=1, epsilon=1, start_from=seeded, clock=None, devices=None, quiet=True)

@@ -412,6 +412,8 @@ def run_handler(
                 value = checkpoints.serve(name, work, save=save, task=task, task_id=request.id)
             else:
                 value = handler(source, *message)
+                if checkpoints.path is not None:
+                    checkpoints.note_unsaved_call(name, channel)
             stats.done(name, channel, began_s)
             return value  # noqa: TRY300  # only errors of the handler itself are caught here
         except (Exception, SystemExit) as e:  # a handler that exits ends neither its actor nor its caller

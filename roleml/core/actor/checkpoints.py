@@ -23,10 +23,12 @@ from typing import Any, Protocol
 from roleml.core.actor import rng_state
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.idempotency import Idempotency, TaskName
-from roleml.core.actor.unsaved import Unsaved
+from roleml.core.actor.unsaved import Unsaved, warn_of_unsaved_handlers
+from roleml.core.logs import warn_once
 from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
+from roleml.shared.accounting.scopes import current_scope
 from roleml.shared.errors import RoleMLError
 from roleml.shared.replacing import replacing
 from roleml.shared.system_errors import explain, require_writable
@@ -100,6 +102,8 @@ class Checkpoints:
         self._found: dict[str, Any] | None = None
         self._closed = False
         self._unsaved = Unsaved()
+        #: True once a role has saved all roles, and so decides itself when they are saved
+        self._saves_all = False
         if self.path is not None:
             try:
                 require_writable(self.path.parent)  # now, and not after the first hour of work
@@ -196,6 +200,11 @@ class Checkpoints:
             return
         names = [each for each in list(self._roles) if each not in self._waiting] if name is None else [name]
         self._unsaved.warn(self._roles)
+        if name is None:
+            self._saves_all = True
+        elif self._has_state_of_round(name) and not self._saves_all:
+            for each, role in list(self._roles.items()):
+                warn_of_unsaved_handlers(each, role, getattr(role, "event_handlers", ()))
         # Without self._lock: a handler that saves its role holds the role's lock while it waits for ours.
         numbered = {each: self._part(each) for each in names}
         with self._lock:
@@ -242,16 +251,43 @@ class Checkpoints:
         """Run ``work`` of a role and return its value. A task that is already done returns its earlier value.
 
         With ``save``, a checkpoint of the role is saved before this returns. Nothing else changes the role in
-        between, if it implements ``quiescent``.
+        between, if it implements ``quiescent``. A `Stateful` role is also saved after a task of a round,
+        which a restart repeats with the same key.
         """
         quiescent = self._roles[name].quiescent() if save else contextlib.nullcontext()
-        saving = partial(self.save, name) if save else _nothing
+        saving: Callable[[], None] = _nothing
+        if save:
+            saving = partial(self.save, name)
+        elif task is not None and self._has_state_of_round(name):
+            saving = partial(self._save_with_round, name)
         if task is not None:
             return self._once.run(task, task_id, work, saving, quiescent)
         with quiescent:
             value = work()
             saving()
             return value
+
+    def note_unsaved_call(self, name: str, channel: str) -> None:
+        """Warn if a round has called a handler without a key, and nothing saves the state of its role."""
+        if self._has_state_of_round(name) and not self._saves_all:
+            warn_of_unsaved_handlers(name, self._roles.get(name), [channel])
+
+    def _has_state_of_round(self, name: str) -> bool:
+        """Return True if a `Stateful` role works for a round that another actor coordinates."""
+        if self.path is None:
+            return False
+        scope = current_scope.get()
+        is_in_round = scope is not None and scope.meter not in ("", self._actor)
+        return is_in_round and isinstance(self._roles.get(name), Stateful)
+
+    def _save_with_round(self, name: str) -> None:
+        """Save a role that has not asked for it, so a state that cannot be encoded is only a warning."""
+        try:
+            self.save(name)
+        except CheckpointError as error:
+            if not isinstance(error.__cause__, EncodeError):
+                raise
+            warn_once(logger, f"role {name} starts afresh after a resume, since {error.__cause__}")
 
     def _part(self, name: str) -> tuple[int, dict[str, Any]]:
         """Return the data to save of a role (empty if none), with a number that is higher the newer it is."""

@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Mapping
 from functools import partial
 from os import PathLike
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Generic, TypeVar
 
 from roleml.core.actor.element_holder import Get, Held, Holder
@@ -185,6 +186,12 @@ class ElementInstance(Generic[T]):
     def deserializable(self) -> bool:
         """True if there is a deserializer."""
         return self._options.deserializer is not None
+
+    @property
+    def destination(self) -> Path | None:
+        """The file to which the serializer writes the object, or None if none is configured."""
+        name = self._options.serializer_destination
+        return Path(self._recipe.workdir or "", name) if name else None
 
     @property
     def saves_at_end(self) -> bool:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import copy
 import logging
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
+from roleml.core.logs import warn_once
+from roleml.core.role.base import Role
+from roleml.core.role.channels import MARK
 from roleml.core.role.types import Stateful
 
 logger = logging.getLogger("roleml.actor")
@@ -47,6 +50,33 @@ class Unsaved:
 "nothing to save",
                     ", ".join(changed), name, type(role).__qualname__,
                 )  # fmt: skip
+
+
+def warn_of_unsaved_handlers(name: str, role: object, handlers: Collection[str]) -> None:
+    """Warn that no checkpoint follows these handlers of a `Stateful` role.
+
+    There is no warning if any handler has `checkpoint=True`, since the role's author has then chosen them.
+    """
+    if not handlers or not isinstance(role, Role) or not isinstance(role, Stateful):
+        return
+    cls = type(role)
+    marks = (
+        getattr(getattr(cls, each), MARK, None) for each in (*cls.tasks.values(), *cls.services.values())
+    )
+    if any(mark and mark.checkpoint for mark in marks) or _is_empty(role.state_dict):
+        return
+    warn_once(
+        logger,
+        f"role {name} is not saved after {', '.join(map(repr, handlers))}, so a resumed run may lose what "
+        f"changes there. Declare each task and service that changes {cls.__qualname__} with checkpoint=True, "
+        "and call save_checkpoint() in such an event handler",
+    )
+
+
+def _is_empty(method: object) -> bool:
+    """Return True if a method reads no attribute. Calling it could wait for another handler's lock."""
+    code = getattr(method, "__code__", None)
+    return code is not None and not code.co_names and not code.co_freevars
 
 
 def _differ(now: Any, before: Any) -> bool:

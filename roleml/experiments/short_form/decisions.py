@@ -17,7 +17,6 @@ from roleml.core.actor.checkpoints import SUFFIX
 from roleml.core.logs import warn_once
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
-from roleml.experiments.short_form.recorded_options import MAY_BE_PATHS
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.runs.compat import has_first_guesses
@@ -43,6 +42,8 @@ _RULE_ARGUMENTS = ("one_class", "consensus")
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest
 _DECIDING_OPTIONS = (*DATA_KEYS, "data", "model", "model_args", "loss", "scale_target", "start_from")
+#: Paths may change between the parts of a run. The checksums of their files are compared instead.
+MAY_BE_PATHS = ("data", "test", "validation", "start_from")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -247,8 +247,15 @@ class Plan:
         """The warnings about the saved model in `start_from`, such as columns that differ in the new data."""
         if self.options.start_from is None or self.options.test_only or self.data is None:
             return []
+        unfinished = []
+        with suppress(CommandError):  # there is no run
+            run = Run.read(model_file(self.located(self.options.start_from)).parent)
+            if run.state != "complete" and run.earlier_files is None:
+                unfinished.append(
+                    f"the run of 'start_from' is not complete, but {run.state}, so its model may be untrained"
+                )
         if self.earlier is not None:
-            warnings = [*self.earlier.warnings, *self.earlier.unit_warnings(self.data)]
+            warnings = [*unfinished, *self.earlier.warnings, *self.earlier.unit_warnings(self.data)]
             if self.has("test") and self.changes_test:
                 warnings.append(
                     "these data or their parts differ from those of 'start_from', so its model may have been "
@@ -256,11 +263,8 @@ class Plan:
                 )
             return warnings
         unchecked = "its columns, classes and scales are not checked"
-        with suppress(CommandError):  # there is no run
-            state = Run.read(model_file(self.located(self.options.start_from)).parent).state
-            if state != "complete":
-                text = f"the run of 'start_from' is not complete, but {state}"
-                return [f"{text}, so its model may be untrained, and {unchecked}"]
+        if unfinished:
+            return [f"{unfinished[0]}, and {unchecked}"]
         text = f"the file of 'start_from' has only weights, so {unchecked}"
         return [f"{text}; name the folder of its run, if there is one"]
 

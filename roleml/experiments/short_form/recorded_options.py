@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from roleml.experiments.short_form.decisions import MAY_BE_PATHS
 from roleml.experiments.short_form.options import TRAINING, form_of
 from roleml.names import with_released_names
 from roleml.runs.compare.differences import canonical_json
 from roleml.runs.json_values import plain
 from roleml.runs.option_facts import TRAINING_NOT_COMPARED
 from roleml.runs.resuming import is_longer_schedule
-
-#: the options that may name files, which may move
-MAY_BE_PATHS = ("data", "test", "validation", "start_from")
 
 
 def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:

@@ -121,6 +121,21 @@ class Observer(Coordinator):
             state_dict.get("used")
         )  # a complete run does not begin again, but writes its models
 
+    def _weights_in_state(self, state_dict: Mapping[str, Any]) -> Any:
+        """Return the parameters of a best round, or else the mean of the clients' last models."""
+        params = super()._weights_in_state(state_dict)
+        if params is not None or not state_dict["candidates"]:
+            return params
+        number = max(state_dict["candidates"])
+        self.aggregation.describe(self.model())
+        fitting = self.__fitting(state_dict["candidates"][number], state_dict["first"])
+        return self.__means.average(self.model(), fitting, number=number)
+
+    def __fitting(self, models: Mapping[RoleInstanceID, Any], first_params: Any) -> dict[RoleInstanceID, Any]:
+        """Return those of the clients' models that have the shapes of the run's first parameters."""
+        shapes = _shapes_of(self.aggregation.entries.trained(named(first_params)))
+        return {client: params for client, params in models.items() if _has_shapes(params, shapes)}
+
     def _before_rounds(self) -> None:
         super()._before_rounds()
         assert self._progress is not None
@@ -131,8 +146,7 @@ class Observer(Coordinator):
 
     def _test(self, this: Round) -> None:
         """Make `model` the mean of the clients' models, test it, and add their `distance` to the result."""
-        shapes = _shapes_of(self.aggregation.entries.trained(named(self.first_params)))
-        fitting = {client: params for client, params in self.models().items() if _has_shapes(params, shapes)}
+        fitting = self.__fitting(self.models(), self.first_params)
         if self.has_equal_shapes and len(fitting) < len(self.models()):
             raise ValueError(
                 f"the model of {min(self.models().keys() - fitting.keys())} has other shapes than the run's; "

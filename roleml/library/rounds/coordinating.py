@@ -33,6 +33,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
+from roleml.library.rounds.stored_weights import StoredWeights
 from roleml.library.rounds.unmoved import UnmovedWeights
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.shared.accounting.notes import LEARNING
@@ -119,11 +120,12 @@ class BaseCoordinator(Role):
         #: the arguments of the last run; None if an earlier version began it
         self.__arguments: list[Any] | None = None
         self.__stored_scores = StoredScores()
+        self.__stored_weights = StoredWeights(lambda: self.model)
         self.__meter: Meter
         self._running = threading.Lock()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the progress of the run, and the states of the algorithm and of the steps for updates."""
+        """Return the progress, the weights, and the states of the algorithm and of the steps for updates."""
         return {
             "progress": self._progress and self._progress.to_state(),
             "finished": self.__finished,
@@ -131,6 +133,7 @@ class BaseCoordinator(Role):
             "algorithm": saved_state(self.algorithm),
             "updates": self.updates.state_dict(),
             **self.__stored_scores.state_dict(),
+            **self.__stored_weights.state_dict(),
         }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
@@ -142,6 +145,20 @@ class BaseCoordinator(Role):
         self.__stored_scores.load_state_dict(state_dict)
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
+        self.__stored_weights.restore(
+            state_dict, lambda: self._weights_in_state(state_dict), is_finished=self.__finished is not None
+        )
+
+    def _weights_in_state(self, state_dict: Mapping[str, Any]) -> Any:
+        """Return the model's parameters if a state has them as those of a best round, and otherwise None."""
+        if state_dict.get("finished"):
+            best = Progress.of_state(state_dict["finished"]["progress"]).best
+            return best and best.params
+        progress = Progress.of_state(state_dict["progress"] or {})
+        for kept in (progress.best, progress.runner_up):
+            if kept is not None and kept.round == progress.rounds_done - 1:
+                return kept.params
+        return None
 
     @Service(expand=True)
     def get_model(self, _: RoleInstanceID) -> Any:
@@ -184,6 +201,7 @@ class BaseCoordinator(Role):
     @contextmanager
     def _exclusive_run(self, arguments: list[Any], rounds: int) -> Iterator[None]:
         """Allow only one run at a time. Resume an earlier one if it had the same `arguments`."""
+        self.__stored_weights.require_restored()
         self.require(self._running.acquire(blocking=False), "another run is in progress; wait until it ends")
         try:
             finished = self.__finished
@@ -224,6 +242,7 @@ class BaseCoordinator(Role):
     def __run_metered(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
         """Do the work of `_run_rounds`."""
         progress = self.__begin_run(rounds)
+        rounds_before = progress.rounds_done
         reason = None
         if progress.rounds_done:
             unmoved = None
@@ -256,6 +275,13 @@ class BaseCoordinator(Role):
             self.__add_to_progress(this, progress)
             self._tell(this)
             self.save_checkpoint()
+        if reason is not None and 0 < rounds_before == progress.rounds_done:
+            self.logger.warning(
+                "the resumed run trains no further round, and stays at %d of %d: %s",
+                rounds_before,
+                rounds,
+                reason,
+            )
         return self.__end_run(progress, rounds, reason)
 
     # hooks
