@@ -28,7 +28,7 @@ from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
-from roleml.library.architectures import Async, Gossip, Server, make_architecture
+from roleml.library.architectures import make_architecture
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, rare_classes
@@ -231,7 +231,7 @@ class Overview:
     def _describe_architecture(self) -> str:
         """Return what the architecture says about itself. A plain server needs no line, so it gets ""."""
         line = self.experiment.description.architecture
-        if line or isinstance(make_architecture(self.plan.options.architecture), Server):
+        if line or make_architecture(self.plan.options.architecture).round_shape() == "star":
             return line
         return "an architecture of your own"
 
@@ -244,8 +244,7 @@ class Overview:
         if "algorithm" in self.plan.given or not self._describe_architecture():
             text += f" of {_display_name(options.algorithm)}"
         per_round = self._method.clients
-        kind = make_architecture(options.architecture)
-        if isinstance(kind, Async) or (isinstance(kind, Gossip) and kind.mode == "push"):
+        if make_architecture(options.architecture).round_shape() == "turns":
             text += ", with the clients that answer first, each training"
         elif isinstance(per_round, int):
             text += f", each with {counted(per_round, 'client')}"

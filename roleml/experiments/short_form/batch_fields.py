@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.experiments.short_form.architecture import architecture_of
 from roleml.experiments.short_form.plan import Plan
-from roleml.library.architectures.pooled import Pooled
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.dataset_items import fields_of
 from roleml.library.models.fields import LABELS
@@ -167,7 +166,7 @@ def drop_last_warnings(plan: Plan) -> list[str]:
     if data is None or not data.options.drop_last or plan.options.script:
         return []
     clients: Sequence[int | None] = range(len(data.clients))
-    if isinstance(architecture_of(plan), Pooled):
+    if architecture_of(plan).round_shape() == "pooled":
         clients = [None]
     batch_size = data.options.batch_size
     sizes = [size for client in clients if (size := data.size("train", client))]

@@ -9,8 +9,6 @@ from typing import Any, NamedTuple
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.architectures.base import Architecture
-from roleml.library.architectures.gossip import Gossip
-from roleml.library.architectures.hierarchy import Hierarchy
 from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
 from roleml.library.mergers.robust import RobustMerger, least_models, merger_factory
@@ -122,10 +120,9 @@ def participation_options(plan: Plan, architecture: Architecture, steps: list[An
     options = plan.options
     participation = Participation.from_options(vars(options))
     if plan.share:  # the number of real devices is not known yet
-        minimum = 1  # the library's architectures know the size of their own sums
-        if not isinstance(architecture, tuple(ARCHITECTURES.values())):
-            minimum = least_models(merging_of(plan).get("merger"))
-        if not isinstance(architecture, Hierarchy | Gossip):  # their shares are of groups or neighbours
+        shape = architecture.round_shape()
+        minimum = least_models(merging_of(plan).get("merger")) if shape == "own" else 1
+        if shape not in ("groups", "neighbours"):  # else the shares are not of all clients
             participation.require_possible(plan.clients, minimum)
     make_merger = merger_factory(merging_of(plan).get("merger"))
     if make_merger is not None:

@@ -9,9 +9,6 @@ from roleml.experiments.short_form.methods import method_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import make_algorithm
 from roleml.library.algorithms.fedprox import mu_of
-from roleml.library.architectures.asynchronous import Async
-from roleml.library.architectures.gossip import Gossip
-from roleml.library.architectures.pooled import Pooled
 from roleml.library.compat import declared
 from roleml.library.data.data import not_warning
 from roleml.library.models.elements import is_instance_by_name
@@ -72,7 +69,7 @@ def _why_not_stackable(plan: Plan, model: Any) -> str | None:
         return "'script' trains in its own way"
     if options.fit:
         return "'fit' trains in its own way"
-    if isinstance(architecture_of(plan), Async | Gossip | Pooled):
+    if architecture_of(plan).round_shape() in ("turns", "neighbours", "pooled"):
         return "this architecture does not ask many clients at once"
     if options.of == "records":
         return "'of: records' needs the gradient of each record"

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from typing import Annotated, Any, Literal
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.architectures.base import Architecture
+from roleml.library.architectures.base import Architecture, RoundShape
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turns import Turns
@@ -76,6 +76,9 @@ class Async(Architecture):
             each = per_round or clients
         concurrency = self.concurrency or each
         return each, concurrency, self.buffer or max(least, min(10, concurrency // 2))
+
+    def round_shape(self) -> RoundShape:
+        return "turns"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         least = least_models(setup.options.get("merger"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 from roleml.library.architectures.setup import Setup
 from roleml.shared.errors import option_error
@@ -37,6 +37,8 @@ PARTICIPATION_FEATURES = {
     "wait_for_lost": "wait-for-lost",
 }
 """The options that each `Coordinator` applies by itself, with their features."""
+
+RoundShape = Literal["own", "star", "groups", "neighbours", "turns", "pooled"]
 
 
 class Architecture(ABC):
@@ -90,6 +92,19 @@ class Architecture(ABC):
     def describe(self, setup: Setup) -> str:
         """Return a line for the summary that precedes a run."""
         return ""
+
+    def round_shape(self) -> RoundShape:
+        """Return how a round reaches the clients, for the summary and for the checks of options.
+
+        - "own": a `Coordinator` asks one cohort of all clients, in any way.
+        - "star": an `FLCoordinator` does so, as in plain federated learning.
+        - "groups", "neighbours": each group or neighbourhood has its own cohort and quorum.
+        - "turns": each client trains at its own pace, and a round counts the first answers.
+        - "pooled": one trainer has the data of all clients.
+
+        Unless it is "own", `build` checks that a robust merger gets enough models.
+        """
+        return "own"
 
 
 def is_supported(architecture: Architecture | type[Architecture], feature: str) -> bool:

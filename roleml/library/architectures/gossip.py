@@ -21,7 +21,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError, ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import ErrorHandlingStrategy, Message, TaskInvocation
-from roleml.library.architectures.base import Architecture
+from roleml.library.architectures.base import Architecture, RoundShape
 from roleml.library.architectures.graphs import check_graph, neighbours_in
 from roleml.library.architectures.neighbourhoods import NeighbourQuorum
 from roleml.library.architectures.observer import Observer
@@ -446,6 +446,9 @@ class Gossip(Architecture):
         super().__post_init__()
         if self.degree is not None and self.graph != "random":
             raise option_error("degree", "needs 'graph: random'")
+
+    def round_shape(self) -> RoundShape:
+        return "turns" if self.mode == "push" else "neighbours"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates = setup.options.get("updates")

@@ -18,7 +18,7 @@ from roleml.core.actor.meter import counting
 from roleml.core.context import RoleInstanceID, check_name
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange, MemberHandler, Task
-from roleml.library.architectures.base import Architecture
+from roleml.library.architectures.base import Architecture, RoundShape
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import least_models, merger_factory
@@ -326,6 +326,9 @@ class Hierarchy(Architecture):
             self.steps = [self.steps] * levels
         if len(self.steps) != levels:
             raise option_error("steps", f"has {len(self.steps)} numbers for {counted(levels, 'level')}")
+
+    def round_shape(self) -> RoundShape:
+        return "groups"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates = setup.options.get("updates", ())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
@@ -33,6 +33,9 @@ class Pooled(Architecture):
         **dict.fromkeys(FEATURES.keys() - supports, "one trainer has all data, and sends no updates"),
         "script": "only a server leads scripts",
     }
+
+    def round_shape(self) -> RoundShape:
+        return "pooled"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if setup.pooled_role is None:

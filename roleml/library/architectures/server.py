@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import MultiKrum, merger_factory
 from roleml.library.rounds.participation import Participation
@@ -21,6 +21,9 @@ class Server(Architecture):
     """The tutorial's server: a coordinator, a selector, a configurator and an aggregator."""
 
     supports = frozenset(FEATURES)
+
+    def round_shape(self) -> RoundShape:
+        return "star"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if "script" in setup.uses:

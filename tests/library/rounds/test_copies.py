@@ -7,6 +7,7 @@ import functools
 import importlib
 import inspect
 import re
+import shutil
 import sys
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -16,9 +17,11 @@ import pytest
 
 import roleml.essentials as rml
 import roleml.library
+from roleml import federated
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.algorithms import Algorithm, Ditto, FedBN, FedNova, FedProx, Scaffold
 from roleml.library.algorithms.fedprox import mu_of
+from roleml.library.architectures import ARCHITECTURES
 from roleml.library.compat import declared
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.selector import ClientSelector
@@ -143,6 +146,19 @@ def copy_of(algorithm):
     names = {"__name__": "my_algorithm"}
     exec(Path(inspect.getfile(algorithm)).read_text(encoding="utf-8"), names)
     return names[algorithm.__name__]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ARCHITECTURES)
+def test_a_copy_of_an_architecture_is_announced_like_the_original(name, capsys, tmp_path, monkeypatch):
+    original = ARCHITECTURES[name]
+    shutil.copy(inspect.getfile(original), tmp_path / f"my_{name}.py")
+    monkeypatch.syspath_prepend(tmp_path)
+    announced = []
+    for architecture in (name, f"my_{name}.{original.__name__}"):
+        federated.train("mlp", "digits", clients=4, rounds=1, architecture=architecture)
+        announced.append(re.search(r"^rounds +(.*)", capsys.readouterr().out, re.MULTILINE)[1])
+    assert announced[0] == announced[1]
 
 
 def shortcuts_of(algorithm):
