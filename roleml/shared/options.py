@@ -11,10 +11,10 @@ import enum
 import inspect
 import math
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
-from types import NoneType, SimpleNamespace, UnionType
+from types import SimpleNamespace, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from roleml.shared.errors import option_error
@@ -110,43 +110,11 @@ class Option:
 
 @dataclass(frozen=True)
 class DeclaredOption:
-    """A field of a class that is annotated with an `Option`. It checks the values of that field."""
+    """A field of a class that is annotated with an `Option`."""
 
     name: str
     annotation: Any
     option: Option
-
-    @property
-    def is_count(self) -> bool:
-        """True if the option has a range, and its numbers must be whole."""
-        return bool(self.option.describe_range()) and _takes_only_whole_numbers(self.annotation)
-
-    def check(self, value: Any) -> None:
-        """Raise ValueError if a value has the wrong type or is out of range. It names a list's wrong item."""
-        item_type = _item_type(self.annotation)
-        if item_type is not None and isinstance(value, list | tuple):
-            for item in value:
-                DeclaredOption(self.name, item_type, self.option).check(item)
-            return
-        if not any(_has_type(value, allowed) for allowed in union_members(self.annotation)):
-            raise self.error(value)
-        if self.option.choices or isinstance(value, int | float):
-            self.check_range(value)
-
-    def check_range(self, value: Any) -> None:
-        """Raise ValueError unless a value is in the range or among the choices. Any type of number passes."""
-        if self.option.choices and value not in (None, *self.option.choices):
-            raise self.error(value)
-        if not self.option.describe_range():
-            return
-        if value is None and NoneType in union_members(self.annotation):
-            return
-        items = [value]
-        if get_origin(self.annotation) in (list, Sequence) and isinstance(value, Iterable):
-            items = list(value)
-        for item in items:
-            if not hasattr(item, "__float__") or not self.option.is_in_range(item):
-                raise self.error(value)
 
     def error(self, value: Any) -> Exception:
         """Return the ValueError for an invalid value: "'rate' is 0; write a number above 0"."""
@@ -219,32 +187,6 @@ def _evaluate_annotation(annotation: Any, owner: type) -> Any:
         return None
 
 
-def _item_type(annotation: Any) -> Any:
-    """Return `X` if a type allows `list[X]` or `Sequence[X]`, and otherwise None."""
-    for member in union_members(annotation):
-        if get_origin(member) in (list, Sequence) and get_args(member):
-            return get_args(member)[0]
-    return None
-
-
 def _takes_only_whole_numbers(annotation: Any) -> bool:
     types = union_members(annotation)
     return int in types and float not in types
-
-
-def _has_type(value: Any, annotation: Any) -> bool:
-    """Return False if a value does not have a type. Only the types that YAML can express are checked."""
-    origin = get_origin(annotation) or annotation
-    if origin is Literal:
-        return value in get_args(annotation)
-    if origin is int:
-        return isinstance(value, int) and not isinstance(value, bool)
-    if origin is float:
-        return isinstance(value, int | float)
-    if origin in (list, tuple, Sequence):
-        return isinstance(value, list | tuple)
-    if origin in (dict, Mapping):
-        return isinstance(value, Mapping)
-    if origin in (bool, str, NoneType):
-        return isinstance(value, origin)
-    return True

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any, ClassVar, Literal
 
+from roleml.core.builders.option_values import check_option
 from roleml.library.architectures.setup import Setup
 from roleml.shared.errors import option_error
 from roleml.shared.options import declared_options
@@ -77,7 +78,7 @@ class Architecture(ABC):
             mixin_post_init()
         cls: type = type(self)
         for declared in declared_options(cls):
-            declared.check(getattr(self, declared.name))
+            check_option(declared, getattr(self, declared.name))
 
     @abstractmethod
     def build(self, setup: Setup) -> dict[str, Any]:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from typing import Annotated, Any, Literal, SupportsIndex, get_args
+from typing import Annotated, Any, Literal, get_args
 
+from roleml.core.builders.option_values import check_range
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
 from roleml.shared.options import HelpGroup, Option, declared_options
@@ -351,11 +352,8 @@ class DataOptions(BatchOptions, ReadOptions):
         """Validate the options. Raise ValueError if one is invalid, or contradicts another."""
         for declared in declared_options(DataOptions):
             value = getattr(self, declared.name)
-            if value is None:
-                continue
-            if declared.is_count and not isinstance(value, SupportsIndex):
-                raise declared.error(value)
-            declared.check_range(value)
+            if value is not None:
+                check_range(declared, value)
         for name, limit in (("clients", "clients"), ("size", "pixels")):
             value = int(getattr(self, name) or 0)
             check_limit(limit, value, f"{name!r} is {value:,}", "lower it")

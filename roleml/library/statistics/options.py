@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
+from roleml.core.builders.option_values import check_range
 from roleml.shared.errors import option_error
 from roleml.shared.options import HelpGroup, Option, declared_options
 
@@ -64,7 +65,9 @@ class StatisticsOptions:
 
     def __post_init__(self) -> None:
         for declared in declared_options(StatisticsOptions):
-            declared.check_range(getattr(self, declared.name))
+            if declared.annotation is int:  # a role's options may have a count such as 5.0
+                declared = replace(declared, annotation=float)
+            check_range(declared, getattr(self, declared.name))
         for name, given in (self.ranges or {}).items():
             if len(given) != 2 or not -math.inf < given[0] < given[1] < math.inf:
                 raise option_error("ranges", f"has {list(given)} for {name!r}; write [low, high]")
