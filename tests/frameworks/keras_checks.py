@@ -201,7 +201,7 @@ def test_all_clients_have_the_same_metric_names() -> None:
 
 
 @pytest.mark.parametrize(("settings", "options"), [({}, {}), ({"loss": "mse"}, {"optimizer": "sgd"})])
-def test_a_standardised_target_is_learnt_as_by_its_own_fit(settings: Any, options: Any) -> None:
+def test_a_standardised_target_is_learnt_as_by_keras_alone(settings: Any, options: Any) -> None:
     x = CLIENTS[0][0]
     y = [500, -3] + [100, 0.1] * x[:, :2]
     model = dense(2, **settings)
@@ -273,3 +273,13 @@ def test_dropout_without_a_seed_continues_after_a_checkpoint() -> None:
 def test_a_schedule_that_counts_steps_is_refused() -> None:
     with pytest.raises(ValueError, match="set it in 'compile'"):
         train_in_order(build, lr=keras.optimizers.schedules.CosineDecay(0.05, 100))
+
+
+def test_a_copy_normalises_as_in_its_own_fit() -> None:
+    x = 60 + 10 * CLIENTS[0][0]
+    scaling = keras.layers.Normalization()
+    scaling.adapt(x)
+    model = keras.Sequential([keras.Input((4,)), scaling, keras.layers.Dense(3, "softmax")])
+    model.compile("sgd", "sparse_categorical_crossentropy")
+    data = x, CLIENTS[0][1]
+    assert_same(train_in_order(model, [data], rounds=1).model, fit(model, data))

@@ -257,6 +257,9 @@ def with_baselines(layout: Config, setup: Setup) -> Config:
         model = {
             key: value for key, value in setup.elements["model"].items() if not key.startswith("serializer")
         }
+        arguments = model.get("constructor_args", {})
+        if model.get("class") == "estimator" and "consensus" in arguments:
+            model["constructor_args"] = {**arguments, "consensus": {"clients": 1}}
         return {
             "class": Setup.role(LoneTrainer)["class"],
             "callers": actor,

@@ -37,7 +37,7 @@ DECISIONS = "decisions.json"
 FORMAT = 1
 
 #: the arguments of a model that choose a rule. A run that has begun without one continues without it.
-_RULE_ARGUMENTS = ("one_class", "consensus")
+_RULE_ARGUMENTS = ("one_class", "adapted", "consensus")
 #: the arguments of a model that are guesses
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest
@@ -128,6 +128,10 @@ class Decisions:
     def began_without_framework(self) -> bool:
         """True for a resumed run whose model was not trained by the loop of Lightning or Keras."""
         return bool(self.model_arguments) and "framework" not in self.model_arguments
+
+    def allows_rule(self, argument: str) -> bool:
+        """Return True for a new run, and for a resumed one whose model has begun with this argument."""
+        return not self.model_arguments or argument in self.model_arguments
 
     def write(self, folder: Path) -> None:
         """Write `decisions.json` into a folder of checkpoints, replacing any earlier file."""

@@ -1,13 +1,15 @@
-"""The messages about a table whose numbers RoleML standardises, since a model may expect the real ones."""
+"""The scale of a model's inputs, and the messages about a table whose numbers RoleML standardises."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
 
-from roleml.library.data.schema import Input, Schema
+from roleml.library.data.data import Data
+from roleml.library.data.schema import Input, Schema, moments
+from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import as_array, is_float
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.keras import KerasModel, layers_of
@@ -15,6 +17,13 @@ from roleml.library.models.keras import KerasModel, layers_of
 STANDARDISED = (
     "the table's numbers are standardised; if the model expects the real ones, write 'normalize: false'"
 )
+
+
+def measure_inputs(data: Data, preprocess: Callable[[Any], Any]) -> list[list[float]]:
+    """Return the means and deviations of the training inputs of all clients, after `preprocess`."""
+    samples = data.share("train")
+    inputs = (samples.finish(samples.read(indices)[0]) for indices in blocks(np.arange(len(samples))))
+    return list(moments(map(preprocess, inputs))[1:])
 
 
 def standardised_columns(schema: Schema, normalize: bool | None) -> list[Input]:

@@ -12,8 +12,6 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-import numpy as np
-
 from roleml.core.actor import rng_state
 from roleml.experiments.short_form.frameworks import (
     check_keras_options,
@@ -22,13 +20,12 @@ from roleml.experiments.short_form.frameworks import (
     trains_with_keras,
     trains_with_lightning,
 )
+from roleml.experiments.short_form.input_scaling import measure_inputs
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.schedules import base_rate
 from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
 from roleml.experiments.short_form.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.data.data import Data
-from roleml.library.data.schema import moments
-from roleml.library.data.sources import blocks
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.elements import build_model, is_instance_by_name, with_restoring
@@ -41,6 +38,7 @@ from roleml.library.models.frameworks import (
     is_of_unsupported_framework,
 )
 from roleml.library.models.frozen import changed_frozen_error
+from roleml.library.models.keras import layers_of
 from roleml.library.models.keras_copies import Blueprint, numbered_metrics
 from roleml.library.models.name_advice import model_name_advice
 from roleml.names import SHORT_NAMES
@@ -196,6 +194,9 @@ def _keras_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
             names = [{metric.name for metric in numbered_metrics(model)} for model in (example, second)]
             if names[0] & names[1]:
                 arguments["metric_names"] = sorted(names[0] & names[1])
+    is_copied = factory is example or "copies" in arguments
+    if is_copied and plan.decisions.allows_rule("adapted") and layers_of(example, "Normalization"):
+        arguments["adapted"] = True
     arguments |= _task_arguments(plan) | _training_arguments(plan)
     config = {"class": KERAS, "constructor_args": arguments}
     arguments |= keras_label_arguments(plan, config)
@@ -442,8 +443,10 @@ def _estimator_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     arguments = {"estimator": plan.options.model, **wrapper_args, "features": math.prod(plan.schema.shape)}
     if plan.schema.task == "classification":
         arguments["classes"] = list(plan.schema.classes)
+    steps = None
     if is_instance_by_name(example, "sklearn.pipeline", "Pipeline"):
-        arguments |= _pipeline_arguments(plan, example)
+        steps, pipeline_arguments = _fit_pipeline_steps(plan, example)
+        arguments |= pipeline_arguments
     if hasattr(example, "steps"):
         final_step = example[-1]
     else:
@@ -453,14 +456,17 @@ def _estimator_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
             "scale_target", "does not fit an estimator that has learnt the real numbers; remove it"
         )
     scale = _scale_argument(plan, is_torch_module=False)  # a fitted estimator keeps its own outputs
+    from roleml.experiments.short_form.linear_models import consensus_argument  # needs scikit-learn
+
+    arguments |= consensus_argument(plan, final_step, steps)
     return {
         "class": "estimator",
         "constructor_args": arguments | _task_arguments(plan) | scale | training_args,
     }
 
 
-def _pipeline_arguments(plan: Plan, pipeline: Any) -> Config:
-    """Return the model arguments that give all clients the same preprocessing in a scikit-learn pipeline.
+def _fit_pipeline_steps(plan: Plan, pipeline: Any) -> tuple[Callable[[Any], Any], Config]:
+    """Return the preprocessing of a scikit-learn pipeline, and the arguments that give it to all clients.
 
     These are a `seed`, and as `standard` the means and deviations for its scalers. Like those of a table,
     they are measured on the training samples of all clients.
@@ -477,9 +483,7 @@ def _pipeline_arguments(plan: Plan, pipeline: Any) -> Config:
                 "model",
                 "has a step that needs the means of all devices; remove it, and add 'normalize: true'",
             )
-        samples = data.share("train")
-        inputs = (samples.finish(samples.read(indices)[0]) for indices in blocks(np.arange(len(samples))))
-        scales.append(list(moments(map(earlier_steps, inputs))[1:]))
+        scales.append(measure_inputs(data, earlier_steps))
         return scales[-1]
 
     if (
@@ -492,8 +496,8 @@ def _pipeline_arguments(plan: Plan, pipeline: Any) -> Config:
             "makes a pipeline; add 'normalize: false', so that its steps get the numbers of the table",
         )
     seed = max(plan.options.seed, 0)
-    Steps(pipeline, math.prod(plan.schema.shape), seed, measure)
-    return {"standard": scales, "seed": seed}
+    steps = Steps(pipeline, math.prod(plan.schema.shape), seed, measure)
+    return steps, {"standard": scales, "seed": seed}
 
 
 def _pretrained_config(plan: Plan, **source: Any) -> Config:

@@ -36,6 +36,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "one-hot scores": _has_argument(models, (KERAS,), "one_class")
         or any(map(_has_softmax_for_labels, modules)),
         "numbered metrics": _has_argument(models, (KERAS,), "metric_names"),
+        "adapted layers": _has_argument(models, (KERAS,), "adapted"),
         "linear models": _has_argument(models, ("estimator",), "consensus"),
         "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
     }

@@ -46,6 +46,7 @@ FEATURES = (
     "standardised targets",
     "one-hot scores",
     "numbered metrics",
+    "adapted layers",
     "linear models",
     "merger",
     "schedules",
@@ -336,6 +337,8 @@ def _resolve_placeholders(value: Any, start: str, devices: Mapping[str, Sequence
         return [_resolve_placeholders(each, start, devices) for each in value]
     if not isinstance(value, str) or not value.startswith(start):
         return value
+    if value == ClientNames.COUNT:
+        return len(devices)
     pattern, slash, role = value.partition("/")
     return (ClientNames.resolved(pattern, devices) or pattern) + slash + role
 

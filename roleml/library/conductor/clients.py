@@ -22,6 +22,9 @@ class ClientNames:
     ALL: ClassVar[str] = "client.*"
     """The pattern of all clients."""
 
+    COUNT: ClassVar[str] = "client.*#count"
+    """The placeholder for the number of standing devices that take part."""
+
     names: Sequence[str] | None
     """The names that the data give the clients, such as sites. None on standing devices."""
 

@@ -16,6 +16,7 @@ from sklearn.utils.class_weight import compute_sample_weight
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_labels, as_metrics
+from roleml.library.models.consensus import Consensus, is_least_squares
 from roleml.library.models.pipelines import Steps
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -46,6 +47,11 @@ def weights_of(estimator: Any) -> dict[str, Any]:
         else:
             option = "solver"
         raise TypeError(f"{name} ignores the server's weights with {option}={options[option]!r}; remove it")
+    return _linear_weights(estimator)
+
+
+def _linear_weights(estimator: Any) -> dict[str, Any]:
+    """Return copies of the coefficients and the intercepts of a fitted linear model."""
     return {"coef_": np.array(estimator.coef_), "intercept_": np.array(estimator.intercept_, ndmin=1)}
 
 
@@ -93,7 +99,7 @@ def _partial_fit(estimator: Any, *args: Any, **options: Any) -> Any:
 
 
 class EstimatorModel:
-    """A model that calls `partial_fit` of an estimator for each batch, or else `fit` with `warm_start`."""
+    """A model that calls `partial_fit` of an estimator for each batch, or else fits all batches at once."""
 
     one_hot_axis = None
 
@@ -110,6 +116,7 @@ class EstimatorModel:
         classes: Sequence[str] | None = None,
         evaluate: Any = None,
         standard: Sequence[Sequence[Sequence[float]]] = (),
+        consensus: Mapping[str, Any] | None = None,
     ) -> None:
         """Wrap a copy of a scikit-learn estimator or pipeline, and create its initial weights.
 
@@ -124,6 +131,7 @@ class EstimatorModel:
             classes: the names of the classes, which the estimator gets instead of their numbers.
             evaluate: a function that gets the estimator and the batches, and tests; see `as_metrics`.
             standard: the means and deviations for each step of a pipeline that needs them; see `Steps`.
+            consensus: the options of `Consensus`. Without them, a linear model fits only this client's rows.
 
         Raises:
             TypeError: the estimator cannot go on training, or is for another task.
@@ -145,6 +153,10 @@ class EstimatorModel:
             self._labels = np.arange(outputs)
         else:
             self._labels = as_labels(classes)
+        self._has_closed_form = is_least_squares(template) and fit is None
+        self._consensus = None
+        if consensus is not None and consensus["clients"] != 1:
+            self._consensus = Consensus(template, **consensus)
         self._blank = self._initialise_weights(clone(template), features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(template, "loss", "") != "poisson"
         if scale and standardises:
@@ -152,7 +164,7 @@ class EstimatorModel:
         else:
             self._mean, self._deviation = np.array((0.0, 1.0))
         if hasattr(template, "n_features_in_"):  # its training continues
-            load_weights(self._blank, weights_of(template))
+            load_weights(self._blank, self._weights_of(template))
             self._mean = 0.0
             self._deviation = 1.0
         self.estimator = copy.deepcopy(self._blank)
@@ -170,7 +182,9 @@ class EstimatorModel:
         """
         options = estimator.get_params()
         name = type(estimator).__name__
-        if "warm_start" not in options:
+        if self._has_closed_form and options["positive"]:
+            raise TypeError(f"the rounds cannot keep the weights of {name} positive; remove that argument")
+        if "warm_start" not in options and not self._has_closed_form:
             raise TypeError(f"{name} cannot go on training from a mean of weights; {_SUITABLE}")
         if is_classifier(estimator) == (self._task == "regression"):
             raise TypeError(
@@ -195,24 +209,37 @@ class EstimatorModel:
             else:
                 fit_options = {}
             estimator.partial_fit(x, y, **fit_options)
+        elif self._has_closed_form:
+            estimator.fit(x + np.eye(*x.shape), y)  # some solvers divide by the size of the samples
         else:
             estimator.set_params(warm_start=True).fit(x, y)
-        weights = weights_of(estimator)
+        weights = self._weights_of(estimator)
         if "coef_" in weights:
             load_weights(estimator, {name: np.zeros_like(array) for name, array in weights.items()})
         return estimator
 
+    def _weights_of(self, estimator: Any) -> dict[str, Any]:
+        """Return copies of the weights of a fitted estimator like this model's."""
+        if self._has_closed_form:
+            return _linear_weights(estimator)
+        return weights_of(estimator)
+
     def get_params(self) -> dict[str, Any]:
         """Return copies of the estimator's coefficients and intercepts, by name."""
-        return weights_of(self.estimator)
+        return self._weights_of(self.estimator)
 
     def set_params(self, params: Mapping[str, Any]) -> None:
         """Replace the estimator's weights. This resets its optimiser, except for the count of steps."""
         self.load_state_dict({"params": params, "steps": getattr(self.estimator, "t_", None)})
+        if self._consensus is not None:
+            self._consensus.has_answered = False
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the weights and the optimiser's count of steps, for a checkpoint."""
-        return {"params": self.get_params(), "steps": getattr(self.estimator, "t_", None)}
+        """Return the weights and the state of their training, for a checkpoint."""
+        state = {"params": self.get_params(), "steps": getattr(self.estimator, "t_", None)}
+        if self._consensus is not None:
+            state["consensus"] = self._consensus.state_dict()
+        return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore the weights and the count of steps from a checkpoint, into a fresh estimator."""
@@ -220,6 +247,8 @@ class EstimatorModel:
         load_weights(self.estimator, state_dict["params"])
         if state_dict["steps"] is not None:
             self.estimator.t_ = state_dict["steps"]
+        if self._consensus is not None and "consensus" in state_dict:
+            self._consensus.load_state_dict(state_dict["consensus"])
 
     @property
     def reads_round(self) -> bool:
@@ -257,6 +286,9 @@ class EstimatorModel:
         if not batches:
             return
         x, y = map(np.concatenate, zip(*batches, strict=True))
+        if self._consensus is not None:
+            self._consensus.train(self.estimator, x, y)
+            return
         # `fit` would drop the classes that this client lacks, so each gets a sample without weight
         if self._task == "regression":
             absent_classes = y[:0]

@@ -70,6 +70,7 @@ class KerasModel:
         scale: Sequence[Sequence[float]] | None = None,
         one_class: bool | None = None,
         metric_names: Sequence[str] = (),
+        adapted: bool = False,
     ) -> None:
         """Build or copy the user's model. If it is not compiled, it gets SGD and the loss of the task.
 
@@ -89,6 +90,7 @@ class KerasModel:
             scale: the means and deviations of the numbers to predict. The model learns standardised ones.
             one_class: True if each vector of labels stands for one class. By default, the loss tells.
             metric_names: the user's names of metrics that look as if Keras had numbered them.
+            adapted: let the layers `Normalization` read their weights again. A copy on JAX ignores them.
 
         Raises:
             TypeError, ValueError: the model does not fit the data or these options.
@@ -108,6 +110,9 @@ class KerasModel:
             blank = np.zeros((2, *shape), dtype)
             probe = self._try_forward(blank, outputs)
             self._width = probe.shape[-1] if probe.ndim > 1 else 1
+            if adapted:
+                for layer in layers_of(self.network, "Normalization"):
+                    layer.finalize_state()
             activation = last_activation(self.network)
             self.ends_with_softmax = activation == "softmax" or (
                 activation != "sigmoid" and are_distributions(probe)

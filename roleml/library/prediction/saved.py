@@ -49,7 +49,7 @@ _WRAPPERS = {
         "module",
         "arguments shape dtype task outputs scale skip_frozen seed ignore_index trial max_epochs",
     ),
-    KERAS: ("module", "arguments shape dtype task outputs scale loss one_class"),
+    KERAS: ("module", "arguments shape dtype task outputs scale loss one_class adapted"),
     "estimator": ("estimator", "arguments features task outputs scale classes standard seed"),
     "pretrained": ("module", "name task outputs rank layers max_tokens dtype images"),
 }

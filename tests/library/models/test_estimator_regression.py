@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from sklearn.linear_model import LinearRegression, SGDRegressor
+from sklearn.linear_model import BayesianRidge, SGDRegressor
 from sklearn.neural_network import MLPRegressor
 
 from roleml.library.models.estimators import EstimatorModel
@@ -31,5 +31,5 @@ def test_a_fitted_estimator_keeps_its_weights() -> None:
 
 
 def test_an_estimator_without_a_warm_start_is_refused() -> None:
-    with pytest.raises(TypeError, match="LinearRegression cannot go on training"):
-        EstimatorModel(LinearRegression(), 1, task="regression")
+    with pytest.raises(TypeError, match="BayesianRidge cannot go on training"):
+        EstimatorModel(BayesianRidge(), 1, task="regression")
