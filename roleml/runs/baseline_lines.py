@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from roleml.library.data.baseline import baseline_of, rare_shares
 from roleml.library.data.data import Data
-from roleml.library.scoring.sums import one_against_rest
+from roleml.library.scoring.intervals import one_against_rest
 from roleml.runs.notes import Line
 from roleml.runs.reading.scores import Scores
 from roleml.runs.result_lines import format_number, format_scores

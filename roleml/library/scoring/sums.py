@@ -1,7 +1,7 @@
 """The scores of a model and their confidence intervals, from numbers that the clients only have to add up.
 
-A client tests the model on all of its samples, and again on up to 20 folds of them. The folds tell it the
-variance of its own mean. Only that variance is a term of the sum, so no term describes a fold or a sample.
+A client finds the variance of each of its means from the model's predictions. If a metric does not follow
+from them, it tests the model again on up to 20 folds. No term of the sum describes a fold or a sample.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -17,9 +17,16 @@ import numpy as np
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.sources import Array
 from roleml.library.models.arrays import as_array, is_numeric
+from roleml.library.scoring.intervals import (
+    SQUARED_ERROR,
+    Evidence,
+    StandardError,
+    spread_terms,
+)
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
+from roleml.library.scoring.uncertainty import predictions_of, spreads_of
 from roleml.library.secure.vector import LARGEST_FLOAT
-from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
+from roleml.shared.intervals import SHARES
 
 logger = logging.getLogger("roleml.testing")
 
@@ -29,8 +36,8 @@ _FOLD_UNITS = 2
 #: the prefixes of a metric's two terms
 _MEAN = "mean."
 _SPREAD = "spread."
-#: the name under which the folds measure the square of the score `rmse`
-_SQUARED_ERROR = "squared rmse"
+#: With fewer samples or groups, the moments of their single errors would tell too much about each of them.
+_LEAST_SINGLE_UNITS = 20
 
 
 def client_terms(
@@ -57,14 +64,20 @@ def client_terms(
         terms |= Tally(scores).count(model, batches_of(positions)).to_terms()
 
     is_regression = not set(scores).isdisjoint(OF_NUMBERS)
-    by_fold = defaultdict[str, list[tuple[int, float]]](list)
-    for fold in _folds(units):
-        for name, value in _test_fold(model, batches_of(fold), is_regression=is_regression).items():
-            by_fold[name].append((len(fold), value))
     names = list(metrics)
     if is_regression:
-        names += ["mae", _SQUARED_ERROR]
-    return terms | {_SPREAD + name: _spread_terms(by_fold[name], count) for name in names}
+        names += ["mae", SQUARED_ERROR]
+    spreads = {}
+    if units.max() + 1 >= _LEAST_SINGLE_UNITS:
+        predictions = predictions_of(model, batches_of(positions))
+        if predictions is not None and len(predictions.labels) == count:
+            spreads = spreads_of(predictions, units, metrics, scores)
+    if not spreads.keys() >= set(names):
+        spreads = _spreads_of_folds(model, batches_of, units, is_regression=is_regression) | spreads
+    for name in names:
+        is_known = name in spreads and (abs(spreads[name]) < LARGEST_FLOAT).all()
+        terms[_SPREAD + name] = spreads[name] if is_known else np.zeros(4)
+    return terms
 
 
 def _single_numbers(metrics: Mapping[str, Any]) -> dict[str, float]:
@@ -93,26 +106,23 @@ def _test_fold(model: Any, batches: Any, *, is_regression: bool) -> dict[str, fl
         return {}
     if is_regression:
         errors = Tally(OF_NUMBERS).count(model, batches).scores()
-        metrics |= {"mae": errors["mae"], _SQUARED_ERROR: errors["rmse"] ** 2}
+        metrics |= {"mae": errors["mae"], SQUARED_ERROR: errors["rmse"] ** 2}
     return metrics
 
 
-def _spread_terms(folds: Sequence[tuple[int, float]], count: int) -> Array:
-    """Return the variance and third moment of a metric's total, their degrees of freedom, and `count`.
-
-    `folds` has the size and the mean of each fold. Unless they cover all `count` samples, return zeros.
-    """
-    if sum(size for size, _ in folds) != count:
-        return np.zeros(4)
-    sizes, means = np.array(folds).T
-    degrees = len(folds) - 1
-    with np.errstate(all="ignore"):
-        deviations = sizes * (means - np.average(means, weights=sizes))
-        variance = (deviations**2).sum() * len(folds) / degrees
-        terms = np.array([variance, (deviations**3).sum(), degrees, count])
-    if not (abs(terms) < LARGEST_FLOAT).all():
-        return np.zeros(4)
-    return terms
+def _spreads_of_folds(
+    model: Any, batches_of: Callable[[Array], Any], units: Array, *, is_regression: bool
+) -> dict[str, Array]:
+    """Test a model on random folds, and return the `spread_terms` of each metric that all of them have."""
+    folds = list(_folds(units))
+    means = defaultdict[str, list[float]](list)
+    for fold in folds:
+        for name, value in _test_fold(model, batches_of(fold), is_regression=is_regression).items():
+            means[name].append(value)
+    sizes = np.array([len(fold) for fold in folds])
+    return {
+        name: spread_terms(sizes, np.array(each)) for name, each in means.items() if len(each) == len(folds)
+    }
 
 
 def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> dict[str, Any]:
@@ -128,109 +138,16 @@ def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> di
     tallied = Tally(scores).add_terms(total).scores()
     metrics |= tallied
 
-    intervals: dict[str, Interval | None] = {}
-    for name, value in metrics.items():
-        if not isinstance(value, float) or not math.isfinite(value):
-            continue
-        if name in tallied and name in SHARES:
-            intervals[name] = _class_score_interval(name, value, total, units)
-        elif name in tallied and name != "mae":
-            intervals[name] = _squared_error_interval(name, value, total)
-        elif name == "accuracy" and 0 <= value <= 1:
-            intervals[name] = _accuracy_interval(value, total)
-        else:
-            intervals[name] = _mean_interval(name, value, total)
-    for name, interval in intervals.items():
-        if interval is not None:
-            metrics |= {name + end: float(bound) for end, bound in zip(ENDS, interval, strict=True)}
+    evidence = Evidence(samples, units)
+    for key, terms in total.items():
+        name = key.removeprefix(_SPREAD)
+        if name != key and (name not in tallied or name == "mae"):
+            evidence.errors[name] = StandardError.of_terms(terms, samples)
+    if "r2" in tallied:
+        evidence.rmse = Tally(["rmse"]).add_terms(total).scores()["rmse"]
+    if not tallied.keys().isdisjoint(SHARES):
+        confusion = Tally(["confusion"]).add_terms(total).scores()["confusion"]
+        if confusion is not None:  # else a site's rule hides it
+            evidence.add_confusion(confusion)
+    metrics |= evidence.interval_ends(metrics, tallied)
     return {**metrics, "samples": round(samples)}
-
-
-def _mean_interval(name: str, mean: float, total: Mapping[str, Array]) -> Interval | None:
-    """Return Student's interval for a mean over all samples, or None if the folds do not tell its error."""
-    variance, third_moment, degrees, covered = total[_SPREAD + name].tolist()
-    if not variance:
-        return None
-    error = math.sqrt(variance / covered / total["samples"][0])
-    low, high = of_mean(mean, error, round(degrees), third_moment / variance**1.5)
-    if name in SHARES and 0 <= mean <= 1:
-        high = min(high, 1.0)
-    if name in (*SHARES, "loss", "mae", _SQUARED_ERROR) and mean >= 0:
-        low = max(low, 0.0)
-    return low, high
-
-
-def _accuracy_interval(accuracy: float, total: Mapping[str, Array]) -> Interval:
-    """Return Wilson's interval. With groups, it is that of the effective number of samples."""
-    samples, units = total["samples"].tolist()
-    variance, _, degrees, covered = total[f"{_SPREAD}accuracy"].tolist()
-    if units == samples or not variance:
-        return of_share(accuracy, units)
-    widening = student(round(degrees)) / student(round(samples))
-    squared_error = variance / covered / samples * widening**2
-    return of_share(accuracy, min(samples, accuracy * (1 - accuracy) / squared_error))
-
-
-def _squared_error_interval(name: str, value: float, total: Mapping[str, Array]) -> Interval | None:
-    """Return the interval of "rmse" or "r2", from that of the squared error. The targets count as fixed."""
-    squared = Tally(["rmse"]).add_terms(total).scores()["rmse"] ** 2
-    interval = _mean_interval(_SQUARED_ERROR, squared, total)
-    if interval is None:
-        return None
-    low, high = interval
-    if name == "rmse":
-        return math.sqrt(low), math.sqrt(high)
-    unexplained = (1 - value) / squared
-    return 1 - unexplained * high, 1 - unexplained * low
-
-
-def _class_score_interval(
-    name: str, value: float, total: Mapping[str, Array], units: float
-) -> Interval | None:
-    """Return the interval of "f1", "precision", "recall" or "auc" that the sizes of the classes allow.
-
-    The labels of one of the `units`, such as the pixels of a mask or a patient's visits, count as one.
-    """
-    confusion = np.array(Tally(["confusion"]).add_terms(total).scores()["confusion"])
-    tables = one_against_rest(confusion)
-    if confusion.shape == (2, 2):  # only the second class counts
-        tables = tables[1:]
-    tables = tables * units / tables[0].sum()
-
-    def effective_size(class_sizes: Array) -> float:
-        """Return the number of samples that gives one share the error of a mean over these classes."""
-        present = class_sizes[class_sizes > 0]
-        if not len(present):
-            return 0.0
-        return min(float(len(present) ** 2 / (1 / present).sum()), units)
-
-    positives = tables[:, 1].sum(axis=1)
-    if name == "auc":
-        return of_auc(value, effective_size(positives), effective_size(tables[:, 0].sum(axis=1)))
-    counted = {
-        "recall": positives,
-        "precision": tables[..., 1].sum(axis=1),
-        "f1": positives + tables[:, 0, 1],
-    }
-    size = effective_size(counted[name])
-    if not size:
-        return None
-    if name != "f1":
-        return of_share(value, size)
-    low, high = of_share(value / (2 - value), size)  # F1 is a function of the Jaccard index, which is a share
-    return 2 * low / (1 + low), 2 * high / (1 + high)
-
-
-def one_against_rest(confusion: Any) -> Array:
-    """Convert the score `confusion` to counts by `[class, is in that class, is predicted in it]`.
-
-    The score of a task with several labels has this form already.
-    """
-    counts = np.asarray(confusion)
-    if counts.ndim == 3:
-        return counts
-    hits = counts.diagonal()
-    misses = counts.sum(axis=1) - hits
-    false_alarms = counts.sum(axis=0) - hits
-    others = counts.sum() - hits - misses - false_alarms
-    return np.stack([others, false_alarms, misses, hits], axis=1).reshape(-1, 2, 2)

@@ -1,4 +1,4 @@
-"""The confidence intervals of a model's test scores, which say how far other test samples would move them."""
+"""The uncertainty of test scores, as a model's predictions for the single samples show it."""
 
 from __future__ import annotations
 
@@ -6,17 +6,24 @@ import logging
 import math
 from collections.abc import Collection, Iterator, Mapping
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from roleml.library.data.counting import count_samples
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches, Share
-from roleml.library.models.arrays import are_distributions, as_array
+from roleml.library.models.arrays import are_distributions, as_array, one_hot_axis_of
 from roleml.library.models.bases import Scoring
-from roleml.library.scoring.tally import Array, Tally
-from roleml.shared.intervals import ENDS, SHARES, Interval, of_auc, of_mean, of_share, student
+from roleml.library.scoring.intervals import (
+    SQUARED_ERROR,
+    Evidence,
+    StandardError,
+    effective_size,
+    spread_terms,
+)
+from roleml.library.scoring.tally import OF_NUMBERS, Array, Tally
+from roleml.shared.intervals import ENDS, SHARES, of_share
 
 logger = logging.getLogger("roleml.rounds")
 
@@ -28,6 +35,24 @@ _LEAST_GROUPS = 10
 _MOST_NUMBERS = 20_000_000
 #: the relative difference of two means of the same losses, one of which may have 32 bits
 _ROUNDING = 1e-3
+
+
+class Predictions(NamedTuple):
+    """A model's outputs and the labels, with a row for each sample."""
+
+    scores: Array
+    labels: Array
+    #: True if a row of several labels stands for one class
+    is_one_hot: bool
+    #: the label that the model's loss ignores
+    ignored: int | None
+
+    def tally(self, names: Collection[str], rows: Array | slice) -> dict[str, Any]:
+        """Return the named scores of a `Tally` for some of the samples."""
+        axis = 1 if self.is_one_hot else None
+        model = SimpleNamespace(scores=lambda given: given, ignore_index=self.ignored, one_hot_axis=axis)
+        labels = self.labels.ravel() if self.labels.shape[1] == 1 else self.labels
+        return Tally(names).count(model, [(self.scores[rows], labels[rows])]).scores()
 
 
 def intervals_of(
@@ -46,35 +71,50 @@ def intervals_of(
     }
     is_grouped = has_groups(data)
     if is_grouped or numbers.keys() - {"accuracy"}:
-        predictions = _predictions(model, data)
+        predictions = predictions_of(model, data)
     else:
         predictions = None
     if predictions is None:
         if is_grouped:
             return {}
         return interval_of_accuracy(metrics, count_samples(data) or 0)
-    samples = len(predictions[1])
+    samples = len(predictions.labels)
     if is_grouped:
         groups = _groups_in_order(data)
     else:
         groups = np.arange(samples)
     if groups is None or len(groups) != samples or groups.max() == 0:
         return {}
-    counted = {name: numbers[name] for name in scores if name in numbers}
-    found = {}
+    evidence = _evidence_in(predictions, groups, numbers, [name for name in scores if name in numbers])
+    if is_grouped and "accuracy" not in evidence.errors:
+        numbers.pop("accuracy", None)
+    ends = evidence.interval_ends(numbers, scores)
+    # only R2 may be negative, whatever the user's name for a usual loss is
+    return {name: end if name.startswith("r2.") else max(end, 0.0) for name, end in ends.items()}
+
+
+def spreads_of(
+    predictions: Predictions, groups: Array, metrics: Mapping[str, float], scores: Collection[str]
+) -> dict[str, Array]:
+    """Return the `spread_terms` of a regression's `scores`, and of the `metrics` that are usual means.
+
+    `groups` has the number of each sample's group, from 0.
+    """
+    by_sample = {}
     with np.errstate(all="ignore"):
-        if counted:
-            found = _score_intervals(counted, *predictions, groups, getattr(model, "ignore_index", None))
-        for losses in _candidate_losses(*predictions):
-            for name in numbers.keys() - {"accuracy"}:
-                if math.isclose(numbers[name], losses.mean(), rel_tol=_ROUNDING):
-                    found[name] = _loss_interval(numbers[name], _group_means(losses, groups))
-    if not is_grouped:
-        return interval_of_accuracy(metrics, samples) | _flatten_intervals(dict(sorted(found.items())))
-    for hits in _candidate_hits(*predictions) if "accuracy" in numbers else ():
-        if math.isclose(numbers["accuracy"], hits.mean(), rel_tol=_ROUNDING):
-            found.setdefault("accuracy", _grouped_accuracy_interval(numbers["accuracy"], hits, groups))
-    return _flatten_intervals(dict(sorted(found.items())))
+        for losses in _candidate_losses(predictions.scores, predictions.labels):
+            for name in metrics.keys() - {"accuracy", *scores}:
+                if math.isclose(metrics[name], losses.mean(), rel_tol=_ROUNDING):
+                    by_sample[name] = losses
+        for hits in _candidate_hits(predictions) if "accuracy" in metrics else ():
+            if math.isclose(metrics["accuracy"], hits.mean(), rel_tol=_ROUNDING):
+                by_sample["accuracy"] = hits
+        if not set(scores).isdisjoint(OF_NUMBERS):
+            errors = abs(predictions.scores - predictions.labels)
+            by_sample["mae"] = errors.mean(axis=1)
+            roots = np.sqrt((errors**2).mean(axis=0))  # the score `rmse` is their mean
+            by_sample[SQUARED_ERROR] = roots.mean() * (errors**2 / np.where(roots, roots, 1)).mean(axis=1)
+    return {name: _spread_over_groups(values, groups) for name, values in by_sample.items()}
 
 
 def has_groups(data: Any) -> bool:
@@ -108,16 +148,11 @@ def interval_of_accuracy(
     share = metrics.get(name)
     is_share = isinstance(share, float) and 0 <= share <= 1
     if is_share and samples:
-        return _flatten_intervals({name: of_share(metrics[name], samples)})
+        return {name + end: bound for end, bound in zip(ENDS, of_share(metrics[name], samples), strict=True)}
     return {}
 
 
-def _flatten_intervals(intervals: Mapping[str, Interval]) -> dict[str, float]:
-    """Return the ends of each metric's interval under names such as `loss.ci_low`."""
-    return {name + end: float(each[at]) for name, each in intervals.items() for at, end in enumerate(ENDS)}
-
-
-def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
+def predictions_of(model: Any, data: Any) -> Predictions | None:
     """Run the model, and return its outputs and the labels with a row for each sample, if possible."""
     if not isinstance(model, Scoring):
         return None
@@ -138,7 +173,8 @@ def _predictions(model: Any, data: Any) -> tuple[Array, Array] | None:
         return None
     has_row_for_each = count_samples(data) in (None, len(found[1]))  # else time may be the first dimension
     if len(found[1]) > 1 and has_row_for_each:
-        return found
+        is_one_hot = one_hot_axis_of(model, found[0]) is not None and are_distributions(found[1])
+        return Predictions(*found, is_one_hot, getattr(model, "ignore_index", None))
     return None
 
 
@@ -160,151 +196,94 @@ def _candidate_losses(scores: Array, labels: Array) -> Iterator[Array]:
         yield from (entropies.mean(axis=1), entropies.sum(axis=1))
 
 
-def _candidate_hits(scores: Array, labels: Array) -> Iterator[Array]:
+def _candidate_hits(predictions: Predictions) -> Iterator[Array]:
     """Yield for each usual meaning of an accuracy how right the prediction of each sample is, from 0 to 1."""
-    true, predicted = _class_indicators(scores, labels)
+    true, predicted = _class_indicators(predictions)
     yield (true == predicted).all(axis=1).astype(float)
     yield (true == predicted).mean(axis=1)
 
 
-def _class_indicators(scores: Array, labels: Array) -> tuple[Array, Array]:
+def _class_indicators(predictions: Predictions) -> tuple[Array, Array]:
     """Return the true and the predicted classes, as a column of booleans for each class."""
+    scores = predictions.scores
+    labels = predictions.labels
     classes = np.arange(scores.shape[1])
     most_likely = scores.argmax(axis=1)[:, None] == classes
     if scores.shape != labels.shape:
         return labels == classes, most_likely
-    if are_distributions(labels) and are_distributions(scores):
+    if predictions.is_one_hot:
         return labels.argmax(axis=1)[:, None] == classes, most_likely
     return labels > 0.5, scores > 0.5
 
 
-def _group_means(values: Array, groups: Array) -> Array:
-    """Return an independent number for each group, such that their mean has the error of that of `values`.
-
-    If all groups have the same size, these are their means.
-    """
-    deviations = np.bincount(groups, values - values.mean())
-    return np.asarray(values.mean() + deviations * len(deviations) / len(values))
+def _spread_over_groups(values: Array, groups: Array) -> Array:
+    """Return the `spread_terms` of the samples' values, whose groups are independent of each other."""
+    sizes = np.bincount(groups)
+    return spread_terms(sizes, np.bincount(groups, values) / sizes)
 
 
-def _design_effect(values: Array, groups: Array) -> float:
-    """Return how many of these values tell as much about their mean as one independent value does."""
-    means = _group_means(values, groups)
+def _independent_count(values: Array, groups: Array) -> float:
+    """Return the number of independent values that tell as much about their mean as these do."""
+    _, groups, counts = np.unique(groups, return_inverse=True, return_counts=True)
+    if len(counts) < _LEAST_GROUPS:  # assume that the members of a group are copies (Kish, 1965)
+        return float(counts.sum() ** 2 / (counts**2).sum())
     if not values.var():  # nothing shows that the samples of a group differ
-        return len(values) / len(means)
-    return max(1.0, float(means.var(ddof=1) / len(means) / (values.var(ddof=1) / len(values))))
+        return len(counts)
+    error = StandardError.of_terms(_spread_over_groups(values, groups), len(values))
+    return min(float(values.var(ddof=1) / error.size**2), len(values))
 
 
-def _grouped_accuracy_interval(accuracy: float, hits: Array, groups: Array) -> Interval:
-    """Return Wilson's interval for the effective number of samples (Korn and Graubard, 1998)."""
-    wider = student(int(groups.max())) / student(len(hits) - 1)
-    return of_share(accuracy, len(hits) / _design_effect(hits, groups) / wider**2)
-
-
-def _loss_interval(mean: float, losses: Array) -> Interval:
-    """Return the confidence interval of a mean loss, corrected for the skew of the single `losses`."""
-    count = len(losses)
-    deviation = losses.std(ddof=1)
-    if deviation:
-        skew = (((losses - losses.mean()) / deviation) ** 3).mean()
-    else:
-        skew = 0.0
-    low, high = of_mean(mean, deviation / math.sqrt(count), count - 1, skew / math.sqrt(count))
-    return max(low, 0.0), high
-
-
-def _score_intervals(
-    values: Mapping[str, float], scores: Array, labels: Array, groups: Array, ignored: int | None
-) -> dict[str, Interval]:
-    """Return confidence intervals for scores such as F1 (`values`), from the outputs and the labels."""
-    folds = min(_FOLDS, int(groups.max()) + 1)
-    errors = _jackknife_errors(list(values), scores, labels, groups, folds, ignored)
-    found = {}
-    for name, value in values.items():
-        error = errors[name]
-        if name in SHARES:
-            candidates = [_interval_from_class_sizes(name, value, scores, labels, groups)]
-            if error > 0:  # as many samples as would give a share this error
-                wider = student(folds - 1) / student(len(labels))
-                variance = max(value * (1 - value), 1 / len(labels))
-                candidates.append(of_share(value, variance / (error * wider) ** 2))
-            intervals = [each for each in candidates if each is not None]
-            if intervals:
-                found[name] = min(low for low, _ in intervals), max(high for _, high in intervals)
-        elif error > 0:  # a perfect score does not tell its error
-            low, high = of_mean(value, error, folds - 1)
-            if name == "r2":
-                found[name] = (low, min(high, 1.0))
+def _evidence_in(
+    predictions: Predictions, groups: Array, metrics: Mapping[str, float], scores: Collection[str]
+) -> Evidence:
+    """Return the errors of a test's metrics and of its tallied `scores`, and the sizes of its classes."""
+    evidence = Evidence(len(groups), int(groups.max()) + 1)
+    for name, terms in spreads_of(predictions, groups, metrics, scores).items():
+        evidence.errors[name] = StandardError.of_terms(terms, len(groups))
+    with np.errstate(all="ignore"):
+        if not set(scores).isdisjoint(SHARES):
+            if evidence.units < evidence.samples:
+                evidence.sizes = _class_sizes_with_groups(predictions, groups)
             else:
-                found[name] = (max(low, 0.0), high)
-    return found
+                evidence.add_confusion(predictions.tally(["confusion"], slice(None))["confusion"])
+        others = [name for name in scores if name not in (*evidence.errors, "rmse")]
+        if others:
+            evidence.errors |= _jackknife_errors(others, predictions, groups)
+    return evidence
 
 
-def _jackknife_errors(
-    names: list[str], scores: Array, labels: Array, groups: Array, folds: int, ignored: int | None
-) -> dict[str, float]:
+def _jackknife_errors(names: list[str], predictions: Predictions, groups: Array) -> dict[str, StandardError]:
     """Return standard errors from the scores without each of several random folds of whole groups."""
-    fold = (np.random.default_rng(0).permutation(int(groups.max()) + 1) % folds)[groups]
-    if labels.shape[1] == 1:
-        labels = labels.ravel()
-    model = SimpleNamespace(scores=lambda given: given, ignore_index=ignored)
-    rests = [
-        Tally(names).count(model, [(scores[fold != each], labels[fold != each])]).scores()
-        for each in range(folds)
-    ]
-    return {
-        name: math.sqrt((folds - 1) * np.var([rest.get(name, math.nan) for rest in rests])) for name in names
-    }
+    group_count = int(groups.max()) + 1
+    folds = min(_FOLDS, group_count)
+    fold = (np.random.default_rng(0).permutation(group_count) % folds)[groups]
+    rests = [predictions.tally(names, fold != each) for each in range(folds)]
+    variances = {name: (folds - 1) * np.var([rest.get(name, math.nan) for rest in rests]) for name in names}
+    return {name: StandardError(math.sqrt(variance), folds - 1) for name, variance in variances.items()}
 
 
-def _interval_from_class_sizes(
-    name: str, value: float, scores: Array, labels: Array, groups: Array
-) -> Interval | None:
-    """Return the interval that the numbers of samples in the classes allow, or None if a class lacks any.
-
-    A jackknife sees only the mistakes that have occurred. The few samples of a rare class often have none.
-    """
-    true, predicted = _class_indicators(scores, labels)
-    if scores.shape[1] == 2 and (labels.shape[1] == 1 or are_distributions(scores)):
+def _class_sizes_with_groups(predictions: Predictions, groups: Array) -> dict[str, float]:
+    """Return `Evidence.sizes` for samples in groups, whose predictions show how alike they are."""
+    true, predicted = _class_indicators(predictions)
+    scores = predictions.scores
+    if scores.shape[1] == 2 and (predictions.labels.shape[1] == 1 or predictions.is_one_hot):
         # only the second class counts
         true = true[:, 1:]
         predicted = predicted[:, 1:]
         scores = scores[:, 1:]
-    if name == "auc":
-        is_ranked = true.any(axis=0) & ~true.all(axis=0)
-        positives = _effective_size(true & is_ranked, scores, groups)
-        negatives = _effective_size(~true & is_ranked, scores, groups)
-        if positives:
-            return of_auc(value, positives, negatives)
-        return None
+
+    def size_of(members: Array, values: Array) -> float:
+        """Return the effective size of some samples. Both arrays have a column for each class."""
+        columns = zip(members.T, values.T.astype(float), strict=True)
+        sizes = [_independent_count(column[rows], groups[rows]) for rows, column in columns if rows.any()]
+        return effective_size(sizes, len(groups))
+
     hits = true == predicted
-    if name == "f1":
-        # F1 is a function of the share of hits among the samples that are in the class, or predicted in it
-        size = _effective_size(true | predicted, hits, groups)
-        if not size:
-            return None
-        low, high = of_share(value / (2 - value), size)
-        return 2 * low / (1 + low), 2 * high / (1 + high)
-    size = _effective_size(predicted if name == "precision" else true, hits, groups)
-    if size:
-        return of_share(value, size)
-    return None
-
-
-def _effective_size(members: Array, values: Array, groups: Array) -> float:
-    """Return the number of independent samples that gives a share the error of a mean over classes.
-
-    `members` and `values` have a column for each class. The values show how alike a group's members are.
-    """
-    sizes = []
-    for is_member, column in zip(members.T, values.T, strict=True):
-        if not is_member.any():
-            continue
-        _, own_groups, counts = np.unique(groups[is_member], return_inverse=True, return_counts=True)
-        if len(counts) < _LEAST_GROUPS:  # assume that the members of a group are copies (Kish, 1965)
-            sizes.append(counts.sum() ** 2 / (counts**2).sum())
-        else:
-            sizes.append(counts.sum() / _design_effect(column[is_member].astype(float), own_groups))
-    if not sizes:
-        return 0.0
-    return float(min(len(sizes) ** 2 / sum(1 / size for size in sizes), len(members)))
+    is_ranked = true.any(axis=0) & ~true.all(axis=0)
+    return {
+        "recall": size_of(true, hits),
+        "precision": size_of(predicted, hits),
+        "f1": size_of(true | predicted, hits),
+        "positives": size_of(true & is_ranked, scores),
+        "negatives": size_of(~true & is_ranked, scores),
+    }

@@ -6,8 +6,13 @@ from typing import Any
 
 import numpy as np
 import pytest
+from sklearn.metrics import confusion_matrix, precision_recall_fscore_support
 
+from benchmarks import interval_coverage
+from benchmarks.interval_coverage import SETTINGS, as_evaluate, as_train, scores_on
 from roleml.library.analytics.terms import add_terms
+from roleml.library.data.holdout import NO_GROUP
+from roleml.library.scoring.intervals import Evidence
 from roleml.library.scoring.sums import client_terms, scores_from_terms
 
 REPEATS = 60
@@ -54,3 +59,40 @@ def test_a_loss_that_is_not_finite_at_one_client_is_not_hidden() -> None:
         for x in (0.5, np.nan)
     ]
     assert np.isnan(scores_from_terms(add_terms(terms), [])["loss"])
+
+
+@pytest.mark.parametrize("setting", SETTINGS)
+def test_the_same_predictions_have_the_same_intervals_in_a_training_and_in_a_test(setting: str) -> None:
+    draw, names = SETTINGS[setting]
+    x, y = draw(np.random.default_rng(0), 120)
+    terms = client_terms(
+        interval_coverage.Identity(), lambda at: [(x[at], y[at])], np.full(120, NO_GROUP), names
+    )
+    from_sums = scores_from_terms(terms, names)
+    from_predictions = as_train(x, y, names)
+    for name in {"loss", *names} - {"r2", "auc"}:  # sums do not allow the jackknife of these two
+        for end in (f"{name}.ci_low", f"{name}.ci_high"):
+            assert from_sums[end] == pytest.approx(from_predictions[end])
+
+
+@pytest.mark.parametrize(("setting", "name"), [("four classes", "f1"), ("normal errors", "r2")])
+def test_sums_cover_a_mean_over_classes_and_a_high_r2(setting: str, name: str) -> None:
+    draw, _ = SETTINGS[setting]
+    random = np.random.default_rng(0)
+    truth = scores_on(*draw(random, 100_000), (name,))[name]
+    results = [as_evaluate(*draw(random, 120), (name,)) for _ in range(400)]
+    assert (
+        0.92 < np.mean([each[f"{name}.ci_low"] < truth < each[f"{name}.ci_high"] for each in results]) < 0.98
+    )
+
+
+@pytest.mark.parametrize(("classes", "average"), [(2, "binary"), (3, "macro")])
+def test_a_confusion_matrix_gives_the_errors_of_a_plain_jackknife(classes: int, average: str) -> None:
+    rows = np.random.default_rng(0).integers(classes, size=(2, 30))
+    rests = [
+        precision_recall_fscore_support(*np.delete(rows, at, axis=1), average=average)[:3] for at in range(30)
+    ]
+    evidence = Evidence(30, 30)
+    evidence.add_confusion(confusion_matrix(*rows))
+    errors = [evidence.errors[name].size for name in ("precision", "recall", "f1")]
+    assert errors == pytest.approx(np.sqrt(29 * np.var(rests, axis=0)))
