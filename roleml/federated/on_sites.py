@@ -70,7 +70,7 @@ class HubCall:
         )
         draft = draft.with_fleet(as_plain(fleet or {}))
         notes = ShownNotes(self._say)
-        preparation = Preparation(draft, notes.say)
+        preparation = Preparation(draft, notes)
         preparation.check()
         with connect(self.hub) as client:
             client.overview()  # raises if the hub is offline, so that no run waits there without a number

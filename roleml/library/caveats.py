@@ -26,9 +26,14 @@ class CaveatKind(str, Enum):
     COLUMNS_LEFT_OUT = "columns-left-out"
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
     SITES_NOT_TESTED = "sites-not-tested"
+    SMALL_TOTALS_HIDDEN = "small-totals-hidden"
 
 
 _TEXTS = {
+    CaveatKind.SMALL_TOTALS_HIDDEN: (
+        "a part has too few rows of a class for the sites' rule 'min_count', so its confusion matrix, f1, "
+        "precision, recall and auc are hidden, and cannot choose the best round; raise 'validation' or 'test'"
+    ),
     CaveatKind.RARE_ROWS_LEFT_OUT: (
         "the rule 'min_count' of {sites} has left out the rows of rare classes, so the scores lack these rows"
     ),

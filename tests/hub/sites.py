@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 import yaml
 
+from roleml.core.logs import logged_warnings
 from roleml.core.role.types import Message
 from roleml.hosting.foreground import describe
 from roleml.hub.at_user.packing import read_submission
@@ -140,6 +141,7 @@ class Sites:
     def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
         """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
         os.environ[floors.FLOORS], self._number = "", self._number + 1
+        logged_warnings.clear()  # a real run has new processes
         submission = study
         if not isinstance(study, Submission):
             (self.folder / "study.yaml").write_text(yaml.safe_dump(study, sort_keys=False))
@@ -162,6 +164,8 @@ class Sites:
             floors.impose(replace(last, columns=columns), self.folder / "floors.json")
         with contextlib.ExitStack() as stack:
             if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each device tries
+                least = {name: each.least_rows for name, each in machines.items() if each.least_rows > 1}
+                run = replace(run, min_counts=least)
                 hub = self._process(replace(DeviceSettings(), name=HUB), run, submission)
                 try:
                     hub.lead()

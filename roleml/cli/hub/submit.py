@@ -18,7 +18,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.hub.at_user.client import HubClient
-    from roleml.hub.at_user.watching import Say
+    from roleml.hub.at_user.shown_notes import ShownNotes
     from roleml.hub.common.submission import Submission
     from roleml.runs.reading.reader import Run as StoredRun
 
@@ -80,7 +80,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
     from roleml.hub.common.status_text import state_and_refusals
 
     notes = ShownNotes(say)
-    complete = _prepare_submission(arguments, notes.say)
+    complete = _prepare_submission(arguments, notes)
     with connected(arguments) as client:
         submission = complete(client)
         if submission is None:
@@ -100,8 +100,10 @@ def run_submit(arguments: argparse.Namespace) -> int:
     return 1 if view.state in ("refused", "failed") else 0
 
 
-def _prepare_submission(arguments: argparse.Namespace, show: Say) -> Callable[[HubClient], Submission | None]:
-    """Read and check the file of a run, which needs no hub. `show` gets the notes.
+def _prepare_submission(
+    arguments: argparse.Namespace, notes: ShownNotes
+) -> Callable[[HubClient], Submission | None]:
+    """Read and check the file of a run, which needs no hub.
 
     Return a function that gives the submission, or None if the run needs a study first, and that fails.
     """
@@ -122,7 +124,7 @@ def _prepare_submission(arguments: argparse.Namespace, show: Say) -> Callable[[H
         return lambda _: submission
     from roleml.hub.at_user.submitting import Preparation  # needs NumPy
 
-    preparation = Preparation(draft, show, arguments.study)
+    preparation = Preparation(draft, notes, arguments.study)
     preparation.check()
     return preparation.complete
 

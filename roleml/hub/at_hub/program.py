@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +11,8 @@ from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.role import Hub
 from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.program import ReloadingSettings, machine_login, stand_by
-from roleml.hub.common.messages import HUB, HUB_ROLE, from_mapping
-from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
+from roleml.hub.common.messages import HUB, HUB_ROLE
+from roleml.hub.site_rules.settings import HubSettings
 from roleml.messaging.rabbitmq.admin.shelf import Shelf
 from roleml.messaging.rabbitmq.url import BrokerURL
 
@@ -39,7 +38,7 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
     return stand_by(
         HUB,
         url,
-        lambda: from_mapping(DeviceSettings, {**asdict(current()), "name": HUB}),
+        lambda: current().of_own_machine(),
         ready_file,
         add_hub,
         current.fault,

@@ -28,6 +28,7 @@ from roleml.hub.common.messages import (
     HUB,
     LONGEST_NOTE,
     OPEN,
+    Assignment,
     CheckIn,
     Orders,
     Overview,
@@ -35,6 +36,7 @@ from roleml.hub.common.messages import (
 )
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import RESERVED, Submission
+from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.folder import HUB_RECORD
@@ -274,6 +276,18 @@ class Hub(Role, Runnable):
         return number
 
     @Service(expand=True)
+    def get_refusal(self, caller: RoleInstanceID, packed: bytes) -> str:
+        """Return why the hub's own machine would refuse a submission, or an empty text. Nothing is queued."""
+        user = caller.actor_name
+        settings = self._settings()
+        self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
+        try:
+            submission = Submission.unpack(packed)
+        except ValueError as error:
+            return str(error)
+        return refusal_reason(settings.of_own_machine(), Assignment(0, user, "none"), submission)
+
+    @Service(expand=True)
     def set_notes(self, caller: RoleInstanceID, number: int, notes: Any) -> None:
         """Keep the notes that a run's submitter has seen, for its report. No device gets them."""
         are_texts = isinstance(notes, list) and all(isinstance(note, str) for note in notes)
@@ -335,7 +349,8 @@ class Hub(Role, Runnable):
                 return asdict(Overview(user, [run_view(schedule, visible[number], now)]))
             runs = [run_view(schedule, each, now) for each in visible.values()]
             invited = [name for name in admitted if name not in schedule.members]
-            return asdict(Overview(user, runs, device_views(schedule, visible, now, user), invited))
+            devices = device_views(schedule, visible, now, user)
+            return asdict(Overview(user, runs, devices, invited, stores_caveats=True))
 
     @Service(expand=True)
     def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:

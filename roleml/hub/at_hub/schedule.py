@@ -65,6 +65,8 @@ class Ticket:
     left_out: dict[str, list[str]] = field(default_factory=dict)
     #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
     notes: list[str] = field(default_factory=list)
+    #: see `Assignment.min_counts`
+    min_counts: dict[str, int] = field(default_factory=dict)
 
     @property
     def needed(self) -> int:
@@ -78,6 +80,7 @@ class Ticket:
         self.hosts = {}
         self.waits = True
         self.failures = {}
+        self.min_counts = {}
 
 
 @dataclass
@@ -212,6 +215,7 @@ class Schedule:
                     each.waits or name != HUB,
                     each.labelled,
                     self._candidates(each, name),
+                    each.min_counts if name == HUB else {},
                 )
                 for each in self.open
                 if name == HUB or name in self._roster(each).asked
@@ -285,7 +289,17 @@ class Schedule:
         for ticket in self.open:
             if ticket.state == "queued":
                 ticket.reason = self._try_to_start(ticket, reserved, now)
+            ticket.min_counts = self._highest_min_counts(ticket)
         return True
+
+    def _highest_min_counts(self, ticket: Ticket) -> dict[str, int]:
+        """Return a run's `min_counts` with its devices' current rules. No value ever falls."""
+        highest = dict(ticket.min_counts)
+        for name in ticket.hosts.values():
+            member = self.members.get(name)
+            if member is not None and member.told.min_count > highest.get(name, 1):
+                highest[name] = member.told.min_count
+        return highest
 
     def _roster(self, ticket: Ticket) -> _Roster:
         """Return the machines of an open run by their state. A run with a new token gets a new roster."""
@@ -490,6 +504,7 @@ def _scheduling_state(told: CheckIn) -> object:
     return (
         told.labels,
         told.max_runs,
+        told.min_count,
         told.paused,
         told.verdicts,
         told.unapproved,

@@ -59,6 +59,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         failures=ticket.failures,
         submitted=ticket.submitted or ticket.began or ticket.ended,
         notes=ticket.notes,
+        queue_filter=server.queue_filter if ticket.state == "running" else "",
     )
 
 

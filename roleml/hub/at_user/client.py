@@ -41,6 +41,15 @@ class HubClient(Role):
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
         return self._send_order("submit", packed=submission.pack())
 
+    def get_refusal(self, submission: Submission) -> str:
+        """Return why the hub itself would refuse a run, or "" if it would not, or is too old to tell."""
+        try:
+            return str(self.ask("get-refusal", packed=submission.pack()))
+        except CommandError as error:
+            if not isinstance(error.__cause__, ChannelNotFoundError):
+                raise
+            return ""
+
     def stop_run(self, number: int) -> bool:
         """Stop a run. False means that the broker stores the order for an offline hub."""
         return self._send_order("stop-run", number=number) is not None

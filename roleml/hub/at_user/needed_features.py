@@ -8,7 +8,7 @@ from typing import Any
 
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
-from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in
+from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
 from roleml.library.models.frameworks import KERAS, LIGHTNING, TORCH_WRAPPERS
 from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
@@ -47,12 +47,6 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
             if any(options_of(role).get(name) for role in roles):
                 features.append(name)
     return list(dict.fromkeys(features))
-
-
-def roles_in(config: Mapping[str, Any]) -> list[Any]:
-    """Return the configurations of the roles of all actors in a run."""
-    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
-    return [role for roles in actors for role in roles.values()]
 
 
 def _has_argument(models: list[Any], classes: tuple[str, ...], name: str) -> bool:

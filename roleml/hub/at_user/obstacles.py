@@ -35,8 +35,8 @@ _ANY_SCHEMA = {
 }
 
 
-def expected_obstacles(draft: Draft, sites: Sequence[DeviceView]) -> list[str]:
-    """Return a line for each rule of a site that a training will break, whatever its schema turns out to be.
+def expected_obstacles(draft: Draft, sites: Sequence[DeviceView]) -> dict[str, list[str]]:
+    """Return, by site, a line for each rule that a training will break, whatever its schema turns out to be.
 
     The result may lack obstacles, since only the sites themselves decide.
     """
@@ -46,12 +46,12 @@ def expected_obstacles(draft: Draft, sites: Sequence[DeviceView]) -> list[str]:
         if each.site is not None
     }
     if not any(any(rules.values()) for rules in rules_by_site.values()):
-        return []
+        return {}
     try:
         submission = _with_any_model(draft)
     except (ConfigError, CommandError, ModuleNotFoundError):  # the real submission reports its own mistakes
-        return []
-    lines = []
+        return {}
+    lines = {}
     for name, rules in rules_by_site.items():
         try:
             settings = replace(read_settings(DeviceSettings, None, **rules), name=name, data={ANY: "/data"})
@@ -60,7 +60,7 @@ def expected_obstacles(draft: Draft, sites: Sequence[DeviceView]) -> list[str]:
         try:
             check_rules(settings, proposal_of(settings, Assignment(0, "", "none"), submission), "")
         except ValueError as error:
-            lines += [f"{name}: {obstacle}" for obstacle in str(error).split(ALSO)]
+            lines[name] = str(error).split(ALSO)
     return lines
 
 

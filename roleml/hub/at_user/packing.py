@@ -16,12 +16,13 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
-from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short
+from roleml.experiments.short_form.options import FEDERATED, STUDY, check_options, form_of, is_short
 from roleml.hub.at_user.attachments import Attachments, module_files
-from roleml.hub.at_user.needed_features import needed_features, roles_in
+from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
+from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
 from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
-from roleml.hub.site_rules.proposal import class_of, options_of
+from roleml.hub.site_rules.proposal import class_of, options_of, roles_in
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
@@ -200,9 +201,27 @@ class Draft:
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
+        options = value_at(study.short, FEDERATED) or {}
+        if options.get("start_from"):
+            start = experiment.path.parent / Path(options["start_from"]).expanduser()
+            study = replace(
+                study,
+                settings=without_parent_folders(study.settings, start),
+                short=without_parent_folders(study.short, start),
+                earlier_checksums=earlier_checksums(start, options),
+            )
         submission = Submission.of(study, self.key_file, weights)
         submission.check_size()
         return submission
+
+    def require_key_for(self, objects: Mapping[str, Any]) -> None:
+        """Raise CommandError if the run has Python objects to send, but no key to sign their source."""
+        if objects and self.key_file is None:
+            kinds = " and ".join(type(value).__name__ for value in objects.values())
+            raise CommandError(
+                f"an object ({kinds}) travels as source, which needs a signature; add sign=KEY_FILE, or "
+                "pass a class with 'model_args', and its weights as 'start_from'"
+            )
 
     def _source_files(
         self, config: Mapping[str, Any], objects: Mapping[str, Any], folders: list[str], script: Path | None
@@ -214,12 +233,7 @@ class Draft:
         arrays: dict[str, bytes] = {}
         if objects:
             source, arrays = source_of_objects(objects)
-            if self.key_file is None:
-                kinds = " and ".join(type(value).__name__ for value in objects.values())
-                raise CommandError(
-                    f"an object ({kinds}) travels as source, which needs a signature; add sign=KEY_FILE, or "
-                    "pass a class with 'model_args', and its weights as 'start_from'"
-                )
+            self.require_key_for(objects)
             files[f"{OBJECTS_MODULE}.py"] = source.encode()
             names += re.findall(r"(?m)^import (\S+)$", source)
         if script is not None:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.options import STUDY
+from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.options import DIVISION, listed
 from roleml.library.data.schema import Input, Schema
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.shared.usage import CommandError
-
-logger = logging.getLogger("roleml.hub")
 
 OWN_SCHEMA = "add 'schema: !include schema.json'; a device makes that file with: roleml data ITS_DATA --json"
 
@@ -75,8 +74,10 @@ def exact_sum_options(options: Options) -> dict[str, Any]:
     return {"updates": [{"secure-sum": kept} if kept else "secure-sum"]}
 
 
-def schema_from_study(study: Mapping[str, Any], options: Options) -> dict[str, Any]:
+def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNotes) -> dict[str, Any]:
     """Return the option `schema` for a section `federated`, from the content of `statistics.json`.
+
+    `notes` gets the caveats and warnings about the columns, categories and classes that the schema lacks.
 
     Raises:
         CommandError: the study lacks a column or the classes.
@@ -101,14 +102,21 @@ def schema_from_study(study: Mapping[str, Any], options: Options) -> dict[str, A
     left_out = set(map(key_of, others))
     types = {key_of(name): kind for name, kind in options.get("types", {}).items()}
     inputs = []
+    missing_by_sites: dict[tuple[str, ...], list[str]] = {}
     for column in columns_named_in("columns") or columns.values():
         key = key_of(column["name"])
-        if key not in left_out:
-            found = _column_as_input(
-                column, types.get(key), study["min_count"], is_named="columns" in options
-            )
-            if found is not None:
-                inputs.append(found)
+        if key in left_out:
+            continue
+        if column["lacking"] and "columns" not in options:
+            missing_by_sites.setdefault(tuple(column["lacking"]), []).append(column["name"])
+            continue
+        found = _column_as_input(column, types.get(key), study["min_count"], notes)
+        if found is not None:
+            inputs.append(found)
+    for sites, names in missing_by_sites.items():
+        notes.add_caveat(Caveat(CaveatKind.COLUMNS_LEFT_OUT, tuple(names), sites))
+    if missing_by_sites:
+        notes.say("if a column has another name there, use 'rename'; if it is empty, list it in 'columns'")
     if not inputs:
         raise CommandError(f"the study has no column from which to predict; check 'columns', or {OWN_SCHEMA}")
     return Schema(
@@ -116,7 +124,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options) -> dict[str, A
         target=[each["name"] for each in targets],
         inputs=inputs,
         samples=targets[0]["all"].get("count", 0),
-        **_target_fields(targets, options, study["min_count"]),
+        **_target_fields(targets, options, study["min_count"], notes),
     ).to_dict()
 
 
@@ -131,10 +139,10 @@ def _update_steps(options: Options) -> dict[str, Mapping[str, Any]]:
     return steps
 
 
-def _column_as_input(column: Options, given: Any, min_count: int, *, is_named: bool) -> Input | None:
+def _column_as_input(column: Options, given: Any, min_count: int, notes: ShownNotes) -> Input | None:
     """Convert a column of a study to an input of the model. Warn and return None if it cannot be one.
 
-    `given` is the column's entry in the option `types`. `is_named` is True if `columns` lists it.
+    `given` is the column's entry in the option `types`.
     """
     name = column["name"]
     count = column["all"].get("count", 0)
@@ -142,26 +150,24 @@ def _column_as_input(column: Options, given: Any, min_count: int, *, is_named: b
         categories = list(map(name_of, given))
     else:
         categories = sorted(column.get("categories") or ())
-    if column["lacking"] and not is_named:
-        reason = (
-            f"it has no values at {some(column['lacking'])}; if it is only empty there, list it in 'columns'"
-        )
-    elif column["kind"] != "category":
+    if column["kind"] != "category":
         if count:
             mean, std = _mean_and_deviation(column)
             return Input(name, column["kind"], count=count, mean=mean, std=std)
         reason = f"it has fewer than {min_count} values"
     elif categories:
         if not isinstance(given, list) and _has_hidden_categories(column):
-            logger.warning("rare categories of %r count as missing; to keep them, list all in 'types'", name)
+            notes.say(
+                f"warning: rare categories of {name!r} count as missing; to keep them, list all in 'types'"
+            )
         return Input(name, "category", categories)
     else:
         reason = f"no category has {min_count} rows"
-    logger.warning("the column %r is not used: %s", name, reason)
+    notes.say(f"warning: the column {name!r} is not used: {reason}")
     return None
 
 
-def _target_fields(targets: list[Any], options: Options, min_count: int) -> dict[str, Any]:
+def _target_fields(targets: list[Any], options: Options, min_count: int, notes: ShownNotes) -> dict[str, Any]:
     """Return the fields of `Schema` that describe the targets."""
     first = targets[0]
     task = options.get("task")
@@ -176,7 +182,9 @@ def _target_fields(targets: list[Any], options: Options, min_count: int) -> dict
                 f"fewer than two classes of {first['name']!r} have {min_count} rows; set 'classes'"
             )
         elif _has_hidden_categories(first):
-            logger.warning("%r may have rare classes besides %s; set 'classes'", first["name"], some(classes))
+            notes.say(
+                f"warning: {first['name']!r} may have rare classes besides {some(classes)}; set 'classes'"
+            )
         return {"task": "classification", "classes": classes}
     if len(targets) > 1 and task is None:
         raise CommandError(

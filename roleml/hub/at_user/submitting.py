@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from roleml.experiments.short_form.testing import unused_options_note
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunCopy
+from roleml.hub.at_user.dry_run import dry_run
 from roleml.hub.at_user.obstacles import expected_obstacles
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, last_simulation, survey_submission
@@ -30,33 +32,41 @@ from roleml.hub.at_user.schema_study import (
     study_options,
 )
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
-from roleml.hub.at_user.watching import Say, watch
+from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import DeviceView, RunView
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.hub.common.submission import NoSampleError, Submission
+from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
 from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
+from roleml.library.data.strings import some
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
 
+_MOST_CLASSES = 20
+
 
 class Preparation:
     """The submission of a section `federated` or `statistics`. Call `check`, and then `complete`.
 
     Args:
-        say: shows notes, and the progress of a first run.
+        notes: shows and keeps the notes and caveats, and shows the progress of a first run.
         study: the value of `--study`: the number of an earlier study, 0 for a new one, or None.
     """
 
-    def __init__(self, draft: Draft, say: Say, study: int | None = None) -> None:
+    def __init__(self, draft: Draft, notes: ShownNotes, study: int | None = None) -> None:
         self._draft = draft
-        self._say = say
+        self._notes = notes
+        self._say = notes.say
         self._study = study
         self._submission: Submission | None = None
         self._survey: Submission | None = None
+        #: the training with an invented schema, if the sites have to tell the real one
+        self._preview: Submission | None = None
         #: the final state of the study or survey, if there was one
         self.first_run: RunView | None = None
 
@@ -74,6 +84,12 @@ class Preparation:
                 folder = os.path.relpath(simulation.folder)
                 self._say(f"note: the shape and the classes of the samples are those simulated in {folder}")
                 self._submission = replace(draft, sample=simulation.details[OPTIONS]["data"]).submission()
+        if self._submission is None:
+            if self._survey is None:
+                _check_study_fits(draft, is_requested=self._study is not None)
+            if self._survey is None and not self._study:
+                study_options(options, 1)  # raises if no study can describe these data
+            self._preview = dry_run(draft)
         notes = [simulation_only_note(form_of(draft.config), options)]
         if options.get("test_only"):
             notes.append(unused_options_note(options))
@@ -84,10 +100,29 @@ class Preparation:
 
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
+        submission = self._with_schema_of_sites(client)
+        if submission is not None:
+            with suppress(MsgConnectionError):  # the broker stores the run for an offline hub
+                self._add_caveats_for_earlier_hub(client, submission)
+        return submission
+
+    def _add_caveats_for_earlier_hub(self, client: HubClient, submission: Submission) -> None:
+        """If the hub will not find a run's caveats, add all that the published rules leave possible."""
+        if client.overview().stores_caveats:
+            return
+        study = submission.study
+        sites = [site.name for site in _matching_sites(client, self._draft) if site.min_count > 1]
+        for caveat in (*rare_row_caveats(study, dict.fromkeys(sites)), *trained_row_caveats(study, {})):
+            self._notes.add_caveat(caveat)
+
+    def _with_schema_of_sites(self, client: HubClient) -> Submission | None:
+        """Ask the sites for all that the submission still lacks, and return it, or None if they fail."""
         if self._submission is not None:
             return self._with_all_categories(client, self._submission)
         if self._survey is not None:
             return self._after_survey(client, self._survey)
+        if not self._study:
+            self._check_obstacles(client)
         schema = self._schema_from_sites(client, self._draft)
         if schema is None:
             self._say(
@@ -115,15 +150,30 @@ class Preparation:
             *effects,
         )
 
-    def _warn_of_obstacles(self, sites: list[DeviceView]) -> None:
-        """Before a study or survey, name the sites' rules that the training after it would break."""
-        obstacles = expected_obstacles(self._draft, sites)
+    def _check_obstacles(self, client: HubClient) -> None:
+        """Before a study or survey, name the rules that the training after it would break.
+
+        Raises:
+            CommandError: the hub would refuse the training, or so many sites that it could not begin.
+        """
+        draft = self._draft
+        training = self._submission or self._preview
+        refusal = client.get_refusal(training) if training else ""
+        if refusal:
+            raise CommandError(f"the hub would refuse the training, so no site was asked: {refusal}")
+        sites = _matching_sites(client, draft)
+        obstacles_by_site = expected_obstacles(draft, sites)
+        obstacles = [f"{site}: {text}" for site, texts in obstacles_by_site.items() for text in texts]
+        needed = max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options))
+        if obstacles and len(sites) - len(obstacles_by_site) < min(needed, len(sites)):
+            heading = "too many sites would refuse the training, so none was asked"
+            raise CommandError("\n  ".join([heading, *obstacles]))
         if obstacles:
             self._say("warning: these sites will refuse the training", *obstacles)
 
     def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
         """Ask the sites for the format of a reader's samples, and return the training for that format."""
-        self._warn_of_obstacles(_matching_sites(client, self._draft))
+        self._check_obstacles(client)
         number = _queue_first_run(client, survey)
         self._say(
             f"run {number} asks the sites for the shape of their samples; the training follows it",
@@ -152,6 +202,7 @@ class Preparation:
             return submission
         reason = _reason_against_study(client, draft)
         if not reason:
+            self._check_obstacles(client)
             if not draft.options.get("target"):
                 draft = draft.with_options(target=own["target"])
             try:
@@ -166,13 +217,11 @@ class Preparation:
 
     def _schema_from_sites(self, client: HubClient, draft: Draft) -> dict[str, Any] | None:
         """Return the option `schema` from a study of the sites' tables, or None if the study fails."""
-        _check_study_fits(draft, is_requested=self._study is not None)
         number = self._study
         if not number:
             devices = _matching_sites(client, draft)
             min_count = max((device.min_count for device in devices), default=1)
             study = draft.as_study(study_options(draft.options, min_count))
-            self._warn_of_obstacles(devices)
             number = _queue_first_run(client, study.submission())
             self._say(
                 f"run {number} is a study of the devices' columns, categories and scales; the training "
@@ -189,10 +238,15 @@ class Preparation:
         statistics = Statistics.of(result, Path())
         if statistics is None:
             raise CommandError(f"run {number} is not a study; for a new one, write --study without a number")
-        schema = schema_from_study(statistics.study, draft.options)
+        schema = schema_from_study(statistics.study, draft.options, self._notes)
         sites = ", ".join(statistics.study["clients"])
         inputs = ", ".join(column["name"] for column in schema["inputs"])
         self._say(f"the study of {sites} gives the inputs {inputs}{to_reuse}")
+        if schema["task"] == "classification" and not draft.options.get("classes"):
+            classes = schema["classes"]
+            self._say(
+                f"note: the sites have {len(classes)} classes: {some(map(repr, classes), _MOST_CLASSES)}"
+            )
         return schema
 
     def _wait_for_result(self, client: HubClient, number: int, after_interruption: str) -> Any:

@@ -16,6 +16,8 @@ from roleml.runs.input_files import data_checksum
 from roleml.shared.replacing import replace_text
 
 SECRET = "checksum-secret"
+#: the key in the details of a run for the sites whose data have changed during it
+CHANGED_SITES = "changed_data"
 
 
 def machine_secret(folder: Path) -> str:

@@ -52,6 +52,8 @@ class Activity:
     data_changed: bool = False
     #: the last error, as long as all work of the device for this run has failed
     failure: str = ""
+    #: only from the server: a regular expression for the names of the run's queues
+    queue_filter: str = ""
 
 
 @dataclass(frozen=True)
@@ -110,6 +112,8 @@ class Assignment:
     labelled: dict[str, list[str]] = field(default_factory=dict)
     #: the devices that may take part in a queued run; only for a device whose owner decides about runs
     candidates: list[str] | None = field(default=None, compare=False)
+    #: only for the hub: the highest `min_count` that each device has had during the run, if it is above 1
+    min_counts: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if not self.token.isalnum():  # it becomes the name of a folder
@@ -156,6 +160,8 @@ class RunView:
     submitted: float | None = None
     #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
     notes: list[str] = field(default_factory=list)
+    #: while it runs, a regular expression for the names of its queues
+    queue_filter: str = ""
 
 
 @dataclass(frozen=True)
@@ -183,6 +189,8 @@ class Overview:
     devices: list[DeviceView] = field(default_factory=list)
     #: the devices in the hub's file that have never joined
     invited: list[str] = field(default_factory=list)
+    #: False for a hub of an earlier release, whose runs do not store the caveats of their sites
+    stores_caveats: bool = False
 
     @property
     def all_devices(self) -> list[DeviceView]:

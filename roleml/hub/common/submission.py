@@ -121,6 +121,9 @@ class Study:
     #: the option `must_apply` of a user's coordinator, by its actor. It only checks the user's code, so it
     #: is not in `config`, where a hub of a1609ed9 would fail on it
     must_apply: dict[str, list[str]] = field(default_factory=dict)
+    #: the checksum that each site's data must have for the test part to be that of `start_from`. Empty if it
+    #: differs anyway, and None if the run does not train and test the model of an earlier run
+    earlier_checksums: dict[str, str] | None = None
 
     @cached_property
     def fleet(self) -> FleetOptions:

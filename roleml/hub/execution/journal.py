@@ -1,17 +1,18 @@
-"""A device's record of a run: the checksum of its data, and its last metrics.
+"""A device's record of a run: the checksum of its data, its warnings, and its last metrics.
 
-The broker stores no events, so a new server asks for the metrics.
+The broker stores no events, so a new server asks for the metrics and warnings.
 """
 
 from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from roleml.core.actor.actor import Actor
 from roleml.core.context import RoleInstanceID
@@ -23,9 +24,14 @@ from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.hub.common.submission import DATA, Study
 from roleml.hub.site_rules.proposal import data_at
 from roleml.hub.site_rules.rules import ANY
+from roleml.library.caveats import CaveatKind
+from roleml.library.floors import has_effect
 from roleml.library.recorder.entries import Entry
+from roleml.library.recorder.logs import LogLine
 
 logger = logging.getLogger("roleml.hub")
+
+T = TypeVar("T")
 
 JOURNAL = "hub-journal"
 MOST_ENTRIES = 1000
@@ -40,9 +46,17 @@ class Journal(Role):
     """
 
     def __init__(
-        self, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+        self,
+        checksum: Callable[[], str | None] = lambda: None,
+        data_sets: Iterable[str] = (),
+        *,
+        warnings: Callable[[], list[str]] = list,
+        tells_omissions: bool = False,
     ) -> None:
+        """`warnings` returns censored texts. For `tells_omissions`, see `may_tell_omissions`."""
         super().__init__()
+        self._warnings = warnings
+        self._tells_omissions = tells_omissions
         self._checksum = checksum
         self._data_sets = list(data_sets)
         self._arrived = threading.Condition()
@@ -76,6 +90,16 @@ class Journal(Role):
         return self._data_sets
 
     @Service(expand=True)
+    def warnings(self, _: RoleInstanceID) -> list[str]:
+        """Return the warnings that this process has logged, as far as they may leave the device."""
+        return self._warnings()
+
+    @Service(expand=True)
+    def omits_rows(self, _: RoleInstanceID) -> bool | None:
+        """Return whether `min_count` has left out rows of rare classes, or None if that is a secret."""
+        return has_effect(CaveatKind.RARE_ROWS_LEFT_OUT) if self._tells_omissions else None
+
+    @Service(expand=True)
     def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
         """Return the arguments of the remembered events among the first ``count`` of a role."""
         with self._arrived:
@@ -89,19 +113,43 @@ class Journal(Role):
 
 
 def add_journal(
-    actor: Actor, checksum: Callable[[], str | None] = lambda: None, data_sets: Iterable[str] = ()
+    actor: Actor,
+    checksum: Callable[[], str | None] = lambda: None,
+    data_sets: Iterable[str] = (),
+    *,
+    warnings: Callable[[], list[str]] = list,
+    tells_omissions: bool = False,
 ) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
-    journal = Journal(checksum, data_sets)
+    journal = Journal(checksum, data_sets, warnings=warnings, tells_omissions=tells_omissions)
     actor.add_role(JOURNAL, journal)
     actor.when_emitted(journal.add)
 
 
 def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
     """Ask the journals of these actors for their checksums. Absent devices and earlier versions have none."""
+    return _ask_journals(asker, actors, "data-checksum", str)
+
+
+def omissions_of(asker: Role, actors: Iterable[str]) -> dict[str, bool]:
+    """Ask the journals of these actors whether rows are left out. Return the answers of those that tell."""
+    return _ask_journals(asker, actors, "omits-rows", bool)
+
+
+def warnings_so_far(asker: Role, actors: Iterable[str]) -> list[LogLine]:
+    """Ask the journals of these actors for their warnings, and return these as lines of a log."""
+    return [
+        LogLine(time.time(), actor, "WARNING", logger.name, str(text))
+        for actor, texts in _ask_journals(asker, actors, "warnings", list).items()
+        for text in texts
+    ]
+
+
+def _ask_journals(asker: Role, actors: Iterable[str], service: str, expected: type[T]) -> dict[str, T]:
+    """Call a service of these actors' journals, and return the answers of the `expected` type by actor."""
     journals = [RoleInstanceID(name, JOURNAL) for name in actors]
-    answers = asker.call_group(journals, "data-checksum", on_error=ErrorHandlingStrategy.KEEP)
-    return {journal.actor_name: answer for journal, answer in answers if isinstance(answer, str)}
+    answers = asker.call_group(journals, service, on_error=ErrorHandlingStrategy.KEEP)
+    return {journal.actor_name: answer for journal, answer in answers if isinstance(answer, expected)}
 
 
 def used_data_sets(configs: Mapping[str, Any], paths: Mapping[str, str], study: Study) -> list[str]:
@@ -117,11 +165,8 @@ def used_data_sets(configs: Mapping[str, Any], paths: Mapping[str, str], study: 
 
 def data_set_names(asker: Role, actors: Iterable[str]) -> dict[str, list[str]]:
     """Ask the journals of these actors which data sets they read. Earlier versions do not answer."""
-    journals = [RoleInstanceID(name, JOURNAL) for name in actors]
-    answers = asker.call_group(journals, "data-sets", on_error=ErrorHandlingStrategy.KEEP)
-    return {
-        journal.actor_name: list(map(str, names)) for journal, names in answers if isinstance(names, list)
-    }
+    answers = _ask_journals(asker, actors, "data-sets", list)
+    return {actor: list(map(str, names)) for actor, names in answers.items()}
 
 
 def last_entries(asker: Role, source: RoleInstanceID, count: int) -> list[Entry]:

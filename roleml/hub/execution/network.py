@@ -68,6 +68,11 @@ class Network:
             self._sessions[actor] = session
         return self._sessions[actor]
 
+    @property
+    def queue_filter(self) -> str:
+        """A regular expression that finds the queues of the run's actors in RabbitMQ's management pages."""
+        return f"@({'|'.join(session.rpartition('@')[2] for session in self.actors)})"
+
     def connect(self, placeholder: Transport) -> Transport:
         """Return the transport to use instead of an actor's own one: see `wrapped_transports`."""
         with wrapped_transports(lambda transport: transport):

@@ -25,6 +25,7 @@ from roleml.core.actor.actor import Actor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
+from roleml.core.logs import logged_warnings
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.common.checksums import PartChecksum
@@ -37,6 +38,7 @@ from roleml.hub.execution.network import Network
 from roleml.hub.execution.own_scores import keep_own_scores
 from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
 from roleml.hub.site_rules.budget import Ledger, Payer
+from roleml.hub.site_rules.caveats import may_tell_omissions
 from roleml.hub.site_rules.censor import Censor
 from roleml.hub.site_rules.enforcement import check_rules, floors_for, require_honoured
 from roleml.hub.site_rules.policy import (
@@ -51,7 +53,7 @@ from roleml.hub.site_rules.proposal import data_at
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.tracebacks import ERROR_LOG, ErrorLog, SubmittedCode
 from roleml.hub.site_rules.trust import is_trusted
-from roleml.library.floors import impose, pay_with
+from roleml.library.floors import floors, impose, pay_with
 from roleml.library.models.sent_weights import provide_weights
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
@@ -112,6 +114,7 @@ class RunProcess:
         self.censor = Censor()
         self._workdir = Path(job.results)
         self._only_sums = False
+        self._tells_omissions = False
         self._network = Network(
             os.environ.pop(BROKER),
             job.assignment,
@@ -136,6 +139,7 @@ class RunProcess:
             error_log=ErrorLog(Path(self._job.results, ERROR_LOG)),
         )
         self._network.censor = self.censor.body
+        self._tells_omissions = may_tell_omissions(settings, run)
         if settings.rules_of_process:
             check_rules(settings, run, digest)  # they may have changed since the device accepted the run
             impose(floors_for(settings, run), self._folder / "floors.json")
@@ -192,7 +196,13 @@ class RunProcess:
         failures.restore()
         self._network.on_sent = failures.observe
         checksum = PartChecksum(self._folder, self._local, self._job.secret)
-        add_journal(actor, checksum, used_data_sets(self._local, self._job.settings.data, self._study))
+        add_journal(
+            actor,
+            checksum,
+            used_data_sets(self._local, self._job.settings.data, self._study),
+            warnings=lambda: list(map(self.censor.log_line, logged_warnings.texts())),
+            tells_omissions=self._tells_omissions,
+        )
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
         if checksum() and checksum.has_changed:
             logger.warning("the data differ from those with which this run began")
@@ -218,6 +228,9 @@ class RunProcess:
             reason = refusal_reason(self._job.settings, self._job.assignment, self._submission)
             if reason:
                 raise ValueError(reason)
+        min_counts = self._job.assignment.min_counts
+        if min_counts:
+            impose(replace(floors(), least_total=max(min_counts.values())), self._folder / "floors.json")
         with Server(self._study, self._job, self._folder / "code") as server:
             self._configs |= server.saving_model(
                 {name: self._configs[name] for name in self._local_actor_names()}
@@ -232,7 +245,7 @@ class RunProcess:
                 self._wait_for(self._actors_started_before(name))
                 actor.start()
             self._wait_for(self._configs)
-            self._reporter.update(state="running")
+            self._reporter.update(state="running", queue_filter=self._network.queue_filter)
             server.conduct(recording, self._configs)
 
     def build_actors(self) -> list[Actor]:

@@ -20,19 +20,30 @@ from roleml.experiments.lifecycle import end_run, open_run
 from roleml.experiments.outcome import Outcome, total_in
 from roleml.experiments.saved_model import save_predictor, saved_in
 from roleml.experiments.unfinished import check_finished
-from roleml.hub.common.checksums import changed_data_warning, site_checksum
+from roleml.hub.common.checksums import CHANGED_SITES, changed_data_warning, site_checksum
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import RECORDER, Study
-from roleml.hub.execution.journal import data_checksums, data_set_names, last_entries
+from roleml.hub.execution.journal import (
+    data_checksums,
+    data_set_names,
+    last_entries,
+    omissions_of,
+    warnings_so_far,
+)
 from roleml.hub.execution.supervisor import Job
+from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
 from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.floors import has_effect
 from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.runs.folder import RUN
+from roleml.runs.notes import add_notes
 from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
@@ -45,8 +56,6 @@ RECORDER_S = 60.0
 HURRIED_S = 5.0
 #: The time for the last lines of the logs, which actors send in batches.
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
-#: the key in the details of a run for the sites whose data have changed during it
-_CHANGED = "changed_data"
 #: the roles whose rounds can wait for devices
 _WAITING = (BaseCoordinator, EdgeAggregator)
 
@@ -65,6 +74,8 @@ class Server(ExitStack):
         self._judged: Experiment
         self._run: Run
         self._outcome: Outcome | None = None
+        #: for each site with `min_count`, whether it has left out rows; None unless it has told
+        self._omissions: dict[str, bool | None] = dict.fromkeys(job.assignment.min_counts)
 
     def saving_model(self, configs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the configurations of the hub's actors, in which the first element `model` is saved."""
@@ -136,17 +147,21 @@ class Server(ExitStack):
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         recording.follow(configs, timeout_s)
         recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
-        self._record_site_data(conductor, recording.actor.reports_of(self._assignment.hosts))
+        online = self._online_in(recording.actor.reports_of(self._assignment.hosts))
+        recording.catch_up_logs(warnings_so_far(conductor, online))
+        self._record_site_data(conductor, online)
         outcome = conduct(self._experiment, conductor, roles)
         time.sleep(LAST_LOGS_S)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
         needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
         check_finished({name: each for name, each in answers.items() if name in needed})
-        self._record_site_data(conductor, answers)
+        online = self._online_in(answers)
+        self._record_site_data(conductor, online)
+        self._record_omissions(conductor, online)
         sent = total_in(answers)
         warnings = logged_warnings.texts()
-        changed = self._run.details.get(_CHANGED)
+        changed = self._run.details.get(CHANGED_SITES)
         if changed:
             warnings.append(changed_data_warning(changed))
         if not self._assignment.waits:
@@ -165,15 +180,41 @@ class Server(ExitStack):
     def _store_outcome(self, error: object, *_: object) -> None:
         """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""
         if error is None and self._outcome is not None:
+            self._store_caveats(self._outcome.result)
             require_written(text for actor in self._actors.values() for text in unwritten(actor))
             end_run(self._judged, self._run, self._outcome, self._study.predictor)
-        elif BEST_SO_FAR in self._run.details and self._study.predictor is not None:
-            save_predictor(self._judged, self._folder, self._study.predictor)
+        elif BEST_SO_FAR in self._run.details:
+            self._store_caveats(self._run.result)
+            if self._study.predictor is not None:
+                save_predictor(self._judged, self._folder, self._study.predictor)
 
-    def _record_site_data(self, asker: Role, reports: Mapping[str, Any]) -> None:
-        """Ask the devices that have sent status `reports` for the names and checksums of their data."""
+    def _store_caveats(self, result: object) -> None:
+        """Store the caveats that follow from the rules and the data of the run's sites."""
+        details = self._run.details
+        checksums = {} if CHANGED_SITES in details else details.get(SITE_CHECKSUMS, {})
+        caveats = trained_row_caveats(self._study, checksums)
+        # trees learn their task only from the sites
+        is_regression = isinstance(result, Mapping) and "rmse" in (plain_name(str(name)) for name in result)
+        if not is_regression:
+            caveats += rare_row_caveats(self._study, self._omissions)
+        if has_effect(CaveatKind.SMALL_TOTALS_HIDDEN):
+            caveats.append(Caveat(CaveatKind.SMALL_TOTALS_HIDDEN))
+        if caveats:
+            add_notes(self._folder, (), caveats)
+
+    def _online_in(self, reports: Mapping[str, Any]) -> list[str]:
+        """Return the actors on devices that have answered a request for their status reports."""
+        return [name for name in self._assignment.hosts if isinstance(reports.get(name), dict)]
+
+    def _record_omissions(self, asker: Role, online: list[str]) -> None:
+        """Ask those of the `online` actors whose sites have `min_count` whether they have left out rows."""
         hosts = self._assignment.hosts
-        online = [name for name in hosts if isinstance(reports.get(name), dict)]
+        told = omissions_of(asker, [name for name in online if hosts[name] in self._omissions])
+        self._omissions |= {hosts[name]: omits for name, omits in told.items()}
+
+    def _record_site_data(self, asker: Role, online: list[str]) -> None:
+        """Ask the devices of the `online` actors for the names and checksums of their data."""
+        hosts = self._assignment.hosts
         data_sets = {hosts[name]: names for name, names in data_set_names(asker, online).items()}
         self._run.details[SITE_DATA_SETS] = self._run.details.get(SITE_DATA_SETS, {}) | data_sets
         found = data_checksums(asker, online)
@@ -205,4 +246,4 @@ def _record_checksums(run: Run, found: Mapping[str, str]) -> None:
     first = run.details[SITE_CHECKSUMS] = {**found, **run.details.get(SITE_CHECKSUMS, {})}
     changed = {site for site, checksum in found.items() if checksum != first[site]}
     if changed:
-        run.details[_CHANGED] = sorted({*changed, *run.details.get(_CHANGED, ())})
+        run.details[CHANGED_SITES] = sorted({*changed, *run.details.get(CHANGED_SITES, ())})

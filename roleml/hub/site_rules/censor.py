@@ -168,9 +168,9 @@ class Censor:
         elif is_native and envelope.kind is Kind.EVENT and envelope.channel == "log":
             value = self._codec.decode(body)
             for record in value.args["records"]:
-                record["text"] = self._censor_log_line(record["text"])
+                record["text"] = self.log_line(record["text"])
         elif is_native and envelope.kind is Kind.RESULT and envelope.channel == "get-warnings":
-            value = list(map(self._censor_log_line, self._codec.decode(body)))
+            value = list(map(self.log_line, self._codec.decode(body)))
         elif envelope.kind is Kind.RESULT and envelope.source[1] == "":  # the answer of a control
             value = self._censor_report(self._codec.decode(body))
         else:
@@ -207,7 +207,7 @@ class Censor:
             _phrases.update()
             return _RUN_OF_HIDDEN.sub(_merge_hidden, "".join(self._public_pieces(text[:MOST_CHARACTERS])))
 
-    def _censor_log_line(self, text: str) -> str:
+    def log_line(self, text: str) -> str:
         """Return the public form of a log line. A censored traceback would be unreadable, so omit it."""
         message, has_traceback, _ = text.partition("\nTraceback (most recent call last):")
         if not has_traceback:

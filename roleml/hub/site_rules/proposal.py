@@ -137,6 +137,12 @@ def _model_name(role: Any) -> str:
     return outer
 
 
+def roles_in(config: Mapping[str, Any]) -> list[Any]:
+    """Return the configurations of the roles of all actors in a run."""
+    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
+    return [role for roles in actors for role in roles.values()]
+
+
 def class_of(role: Any) -> str:
     """Return the name of the class in the configuration of a role."""
     return str(role.get("class") if isinstance(role, Mapping) else role)

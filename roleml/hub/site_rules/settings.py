@@ -9,7 +9,7 @@ import re
 import shlex
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -27,7 +27,7 @@ from roleml.core.builders.value_types import (
 )
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import with_host
-from roleml.hub.common.messages import HUB
+from roleml.hub.common.messages import HUB, from_mapping
 from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, Rules, read_rules
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
@@ -223,6 +223,10 @@ class HubSettings(Settings):
     admins: Annotated[list[str], Field(_NAMES, "users who may see, fetch and stop all runs")] = field(
         default_factory=list
     )
+
+    def of_own_machine(self) -> DeviceSettings:
+        """Return the settings with which the hub's machine judges and hosts the servers of runs."""
+        return from_mapping(DeviceSettings, {**asdict(self), "name": HUB})
 
     def is_user(self, name: str) -> bool:
         """Return True if the hub accepts runs and questions from this name."""

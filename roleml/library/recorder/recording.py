@@ -23,7 +23,7 @@ from roleml.core.role.metrics import METRICS
 from roleml.library.recorder.accounts import is_valid_export
 from roleml.library.recorder.base import MetricsRecorder
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader
-from roleml.library.recorder.logs import LogRecorder
+from roleml.library.recorder.logs import LOGS, LogLine, LogRecorder, read_logs
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
 from roleml.library.recorder.writers import DEFAULT_FORMATS
@@ -123,6 +123,7 @@ class Recording:
         with self._lock:
             self._names.update(actors)
             new = self._look(actors, timeout_s)
+            new += [RoleInstanceID(name, NATIVE_ROLE_NAME) for name in self._logged.intersection(actors)]
         self._await_subscriptions(new, timeout_s)
         if not self._begun:
             self._begun = True
@@ -154,6 +155,14 @@ class Recording:
                     self._between.discard(source)
                 elif missed:
                     self._between.add(source)
+
+    def catch_up_logs(self, lines: Sequence[LogLine]) -> None:
+        """Add lines that actors have logged before :meth:`follow`, unless the log has their texts."""
+        recorder = self.actor.roles.get("logs")
+        if lines and isinstance(recorder, LogRecorder):
+            known = {(line.actor, line.text) for line in read_logs(recorder.folder / LOGS)}
+            missed = [line for line in lines if (line.actor, line.text) not in known]
+            recorder.file().write(recorder.folder, missed)
 
     def finish(self, timeout_s: float = 5.0) -> None:
         """Wait for all metrics that were logged until now, and write the report of each actor.

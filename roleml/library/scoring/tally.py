@@ -14,6 +14,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from roleml.library.caveats import CaveatKind
+from roleml.library.floors import floors, record_effect
 from roleml.library.models.arrays import as_array, one_hot_axis_of
 from roleml.library.models.bases import Scoring
 from roleml.shared.errors import option_error
@@ -23,6 +25,12 @@ Array = npt.NDArray[Any]
 
 OF_NUMBERS = ("mae", "rmse", "r2")
 SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *OF_NUMBERS)
+#: The scores if a class has a small total. It would follow from the other classes' rows, and from each ratio.
+_HIDDEN = {
+    **dict.fromkeys(("f1", "precision", "recall", "auc"), math.nan),
+    "confusion": None,
+    "per_class": None,
+}
 #: For the AUC, probabilities are equal if their log-odds round to the same multiple of this step.
 _STEP = 1 / 512
 #: the numbers in a key of each table; a row that travels has the count after them
@@ -49,12 +57,15 @@ class Tally:
 
     With two classes, `f1`, `precision`, `recall` and `auc` are those of the second. With more classes, or
     several labels, they are means over the classes that occur (macro).
+
+    At a hub, the sites' rule `min_count` hides all these scores if the clients have too few rows of a class.
     """
 
     def __init__(self, names: Collection[str]) -> None:
         check_scores(names)
         self._names = names
         self._tables: dict[str, dict[tuple[int, ...], float]] = {name: defaultdict(float) for name in _KEYS}
+        self.__is_of_clients = False
 
     def count(self, model: Any, data: Iterable[Any]) -> Tally:
         """Count the predictions of a model for batches `(x, y)`. Raises ValueError if they do not fit."""
@@ -81,6 +92,7 @@ class Tally:
         """Add the counts of a client. Raises ValueError, and adds nothing, if they are malformed."""
         if not isinstance(message, Mapping) or not all(map(_is_valid_table, message.items())):
             raise ValueError("the answer has no valid counts for 'scores'")
+        self.__is_of_clients = True
         for name, rows in message.items():
             for *key, count in rows.tolist():
                 self._tables[name][tuple(map(int, key))] += count
@@ -193,6 +205,10 @@ class Tally:
             right = confusion[:, 1, 1]
             samples = confusion[:, 1].sum(1)
             predicted = confusion[..., 1].sum(1)
+        totals = confusion.sum(axis=-1)
+        if self.__is_of_clients and ((totals > 0) & (totals < floors().least_total)).any():
+            record_effect(CaveatKind.SMALL_TOTALS_HIDDEN)
+            return dict(_HIDDEN)
         by_class = {
             "precision": right / np.maximum(predicted, 1),
             "recall": right / np.maximum(samples, 1),

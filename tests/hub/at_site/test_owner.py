@@ -227,7 +227,7 @@ def test_one_refusal_names_all_obstacles() -> None:
         assert words in obstacle
     view = DeviceView("north", "offline", site=describe_site(site.settings))
     foreseen = expected_obstacles(Draft.read(Path("study.yaml"), None, {}, {}), [view])
-    assert foreseen == [f"north: {each}" for each in refusal.split(ALSO)[2:]]
+    assert foreseen == {"north": refusal.split(ALSO)[2:]}
 
 
 @pytest.mark.parametrize("architecture", ["gossip", {"type": "async"}, "local"])

@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 
 from roleml.hub.at_user.schema_study import has_noise, schema_from_study, study_options
+from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.data import read
 from roleml.library.statistics.roles import StatisticsServer
 from roleml.shared.usage import CommandError
@@ -23,13 +25,15 @@ def tables() -> list[dict[str, Any]]:
     return [first, second]
 
 
-def studied(own: list[dict[str, Any]], min_count: int = 1, **options: Any) -> dict[str, Any]:
+def studied(
+    own: list[dict[str, Any]], min_count: int = 1, notes: ShownNotes | None = None, **options: Any
+) -> dict[str, Any]:
     reading = study_options(options, min_count)
     study = Clinics(
         StatisticsServer({"min_count": reading.pop("min_count")}), own, **{"target": False, **reading}
     )
     try:
-        return schema_from_study(study.run(), options)
+        return schema_from_study(study.run(), options, notes or ShownNotes(print))
     finally:
         study.actors.stop()
 
@@ -58,21 +62,20 @@ def test_the_schema_is_that_of_all_rows_in_one_table(options: dict[str, Any]) ->
     assert found == pooled
 
 
-def test_columns_that_not_all_devices_can_show_are_named_and_left_out(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def test_columns_that_not_all_devices_can_show_are_named_and_left_out() -> None:
+    notes = ShownNotes(print)
     own = tables()
     own[0]["ward"][0], own[0]["weight"] = "rare", own[0]["age"] + 0.5
     for each in own:  # the mean of this column would reveal its one other value, so the study hides it
         each["stage"] = np.append(np.full(len(each["age"]) - 1, 3.0), 4)
-    inputs = {each["name"]: each for each in studied(own, 5, target="risk")["inputs"]}
+    inputs = {each["name"]: each for each in studied(own, 5, notes, target="risk")["inputs"]}
     assert (sorted(inputs), inputs["ward"]["categories"]) == (
         ["age", "stage", "sugar", "ward"],
         list("abcdez"),
     )
     assert inputs["stage"]["mean"] == pytest.approx(3, abs=0.6)
-    assert "'weight' is not used: it has no values at c1" in caplog.text
-    assert "rare categories of 'ward' count as missing" in caplog.text
+    assert notes.caveats == [Caveat(CaveatKind.COLUMNS_LEFT_OUT, ("weight",), ("c1",))]
+    assert "rare categories of 'ward' count as missing" in str(notes.lines)
 
 
 def test_the_study_keeps_the_secure_sum_and_the_reading_of_the_training() -> None:

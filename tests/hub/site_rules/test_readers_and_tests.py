@@ -24,6 +24,7 @@ from roleml.hub.at_hub.store import Folder
 from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.reader_format import common_format, survey_submission
+from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment, DeviceView, Overview
 from roleml.hub.common.signatures import public_key
@@ -267,7 +268,7 @@ def test_the_submitter_is_warned_of_leaving_out_the_reader_of_a_model(sites: Sit
     draft = draft_of(reader="readers.readmissions", updates="secure-sum", rounds=1)
     seen = sites.run(replace(draft, sample="north.csv").submission(), trusting())
     said = []
-    Preparation(draft_of(start_from=seen.folder, test_only=True), said.append).check()
+    Preparation(draft_of(start_from=seen.folder, test_only=True), ShownNotes(said.append)).check()
     assert "was trained with the reader readers.readmissions" in said[-1]
 
 
@@ -282,7 +283,7 @@ def test_the_advice_about_min_count_gives_the_weights_of_the_simulation(sites: S
     }
     said = []
     client = Mock(overview=lambda: Overview("alice", [], [DeviceView("north", "free", min_count=5)]))
-    Preparation(draft_of(**options), lambda *lines: said.extend(lines)).note_min_count(client)
+    Preparation(draft_of(**options), ShownNotes(lambda *lines: said.extend(lines))).note_min_count(client)
     assert "'min_count' of north" in said[0]
     assert "drop_last=True" in said[-1]
     with pytest.MonkeyPatch.context() as patch:

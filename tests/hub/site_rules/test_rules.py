@@ -17,6 +17,7 @@ import yaml
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.packing import Draft, read_submission
+from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import Assignment, Orders, from_mapping
 from roleml.hub.common.site_use import Use
@@ -121,7 +122,7 @@ def noisy(**noise: Any) -> dict[str, Any]:
 def test_a_submission_warns_that_it_has_no_stacks(sites):
     (sites.folder / "study.yaml").write_text(yaml.safe_dump(network_run(stack=4)))
     said = []
-    Preparation(Draft.read(sites.folder / "study.yaml", None, {}, {}), said.append).check()
+    Preparation(Draft.read(sites.folder / "study.yaml", None, {}, {}), ShownNotes(said.append)).check()
     assert "only a simulation uses 'stack'" in said[0]
 
 

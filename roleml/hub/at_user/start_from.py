@@ -1,0 +1,48 @@
+"""The facts about the run in the option `start_from` that a submission carries."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from roleml.hub.common.checksums import CHANGED_SITES
+from roleml.library.caveats import CaveatKind
+from roleml.runs.folder import RUN
+from roleml.runs.notes import RunNotes
+from roleml.runs.options import OPTIONS
+from roleml.runs.place import SITE_CHECKSUMS
+from roleml.runs.run import Run
+from roleml.runs.settings import replaced
+from roleml.runs.settings import settings as values_in
+
+#: the options that decide which of a site's rows are in its test part
+_DIVIDING = ("test", "validation", "group", "time_column", "by", "reader", "rename", "missing")
+
+
+def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str] | None:
+    """Return `Study.earlier_checksums` for a run with these options, which begins with the model `start`."""
+    folder = start.parent if start.is_file() else start
+    if options.get("test_only") or options.get("test") == 0 or not (folder / RUN).exists():
+        return None
+    details = Run.read(folder).details
+    earlier = details.get(OPTIONS) or {}
+    seed = options.get("seed") or 0
+    has_same_seed = seed != -1 and seed == (earlier.get("seed") or 0)
+    divides_alike = has_same_seed and all(earlier.get(name) == options.get(name) for name in _DIVIDING)
+    kinds = [caveat.kind for caveat in RunNotes.read(folder).caveats]
+    has_seen_other_parts = CHANGED_SITES in details or CaveatKind.MAY_TEST_ON_TRAINED_ROWS in kinds
+    if has_seen_other_parts or not divides_alike:
+        return {}
+    return dict(details.get(SITE_CHECKSUMS, {}))
+
+
+def without_parent_folders(settings: Any, start: Path) -> Any:
+    """Return settings in which each absolute path to the model `start` begins with that model's own name."""
+    start = start.resolve()
+    for each in list(values_in(settings)):
+        if each.names[-1] in ("start_from", "file") and isinstance(each.value, str):
+            path = Path(each.value)
+            if path.is_absolute() and path.resolve().is_relative_to(start):
+                settings = replaced(settings, each.path, path.resolve().relative_to(start.parent).as_posix())
+    return settings

@@ -1,0 +1,52 @@
+"""The caveats of a run that follow from its sites' rules and data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from roleml.hub.common.submission import Study
+from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, readings_in, roles_in
+from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.shared.collections.nested import value_at
+
+
+def may_tell_omissions(settings: DeviceSettings, run: Proposal) -> bool:
+    """Return True if a site may tell the hub whether it has left out rows, as its answers are plain anyway.
+
+    Such a flag names its site in spite of a secure sum, and has no noise.
+    """
+    needs_protection = settings.has_keys or settings.requires or settings.epsilon
+    return not needs_protection and run.secure_sum is None and run.noise is None
+
+
+def rare_row_caveats(study: Study, omissions: Mapping[str, bool | None]) -> list[Caveat]:
+    """Return the caveat that the scores lack the rows of rare classes, or may lack them, if there is one.
+
+    `omissions` says for each site with `min_count` whether it has left out rows. None means that the site
+    does not tell, so that only its published rule is known. No caveat tells which site has the rare class.
+    """
+    if not _may_predict_classes(study):
+        return []
+    if None in omissions.values():
+        return [Caveat(CaveatKind.RARE_ROWS_MAY_BE_MISSING, sites=tuple(sorted(omissions)))]
+    if any(omissions.values()):
+        return [Caveat(CaveatKind.RARE_ROWS_LEFT_OUT)]
+    return []
+
+
+def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Caveat]:
+    """Return the caveat for a continued training, unless its sites' `checksums` prove the same test part."""
+    if study.earlier_checksums is None or (checksums and checksums == study.earlier_checksums):
+        return []
+    return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)]
+
+
+def _may_predict_classes(study: Study) -> bool:
+    """Return False if a run's configuration shows that it has no model, or one without classes."""
+    roles = roles_in(study.config)
+    if any(is_class(role, "statistics-client") or class_of(role) == FORMAT_DESCRIBER for role in roles):
+        return False
+    tasks = [value_at(reading, "schema", "task") or reading.get("task") for reading in readings_in(roles)]
+    return any(task in (None, "classification", "multilabel") for task in tasks)
