@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -48,10 +49,12 @@ def add_expected(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_observing(parser: argparse.ArgumentParser) -> None:
-    """Add the options of commands that temporarily run an actor."""
+def add_observing(
+    parser: argparse.ArgumentParser, *, broker_type: Callable[[str], str] | None = None
+) -> None:
+    """Add the options of commands that temporarily run an actor. `broker_type` replaces `broker_url`."""
     add = parser.add_argument
-    add("--broker", metavar="URL", type=broker_url, help="amqp://user:password@host/vhost")
+    add("--broker", metavar="URL", type=broker_type or broker_url, help="amqp://user:password@host/vhost")
     add(
         "--name",
         metavar="NAME",
@@ -59,9 +62,11 @@ def add_observing(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_surveying(parser: argparse.ArgumentParser) -> None:
+def add_surveying(
+    parser: argparse.ArgumentParser, *, broker_type: Callable[[str], str] | None = None
+) -> None:
     """Add the options of commands that request reports from all actors."""
-    add_observing(parser)
+    add_observing(parser, broker_type=broker_type)
     add_management(parser)
     parser.add_argument(
         "--timeout",

@@ -124,6 +124,8 @@ class Sites:
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch, *names: str, keys: bool = True) -> None:
         self.folder, self.names, self._patch, self._number = folder, names, patch, 0
+        #: with a secret, the devices tell the checksums of their data
+        self.secret = ""
         patch.setenv(floors.FLOORS, "")
         patch.setattr(floors, "_payer", None)
         patch.setattr(process, "guard_names", lambda _: None)  # it would hold for all later tests
@@ -188,7 +190,7 @@ class Sites:
             on_progress=lambda _: None,
             report_failure=self._seen.sent.append,
         )
-        part = process.RunProcess(folder, Job(run, settings, str(results)), reporter)
+        part = process.RunProcess(folder, Job(run, settings, str(results), self.secret), reporter)
         if settings.name != HUB:
             part._end_after = part._wait_for = lambda _: None  # no timer, and the server starts last
             part.keep_rules()

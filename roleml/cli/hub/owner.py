@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from roleml.cli.hub.user import print_listing, say
 from roleml.shared.printable import printable
+from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 #: the flags of `roleml runs` that only a device's owner uses, by the names of their values
 DECISIONS = {"approve": "--approve", "trial": "--try", "trust": "--trust", "accept_keys": "--accept-keys"}
+#: the number of ended runs that a device's list has without `--all`
+RECENT_RUNS = 10
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
@@ -95,13 +98,22 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
     return SiteRecord(only_record(arguments.device or Path()).parent)
 
 
-def list_site_runs(record: SiteRecord, *, as_json: bool) -> int:
-    """Print a device's runs, and the commands for each decision that waits. Return the exit code."""
+def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) -> int:
+    """Print a device's runs, and the commands for each decision that waits. Return the exit code.
+
+    Unless `in_full` or `as_json` is set, these are only the open runs and the recent ones.
+    """
     from roleml.hub.site_rules.keyring import pending_key_change
     from roleml.hub.ui.record_tables import site_table
 
     runs = record.runs()
-    print_listing(runs, site_table(record, runs), as_json=as_json)
+    earlier = set()
+    if not (in_full or as_json):
+        earlier = set([run.id for run in runs if not run.is_open][:-RECENT_RUNS])
+    runs = [run for run in runs if run.id not in earlier]
+    print_listing(runs, site_table(record, runs, in_full=in_full), as_json=as_json)
+    if earlier:
+        say(f"to see {counted(len(earlier), 'earlier run')} too, and all details, add --all")
     for run in runs:
         _print_next_steps(record, run)
     change = pending_key_change(record.folder)
@@ -174,7 +186,7 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
     elif arguments.approve is not None:
         run = record.approve(arguments.approve)
     else:
-        return list_site_runs(record, as_json=arguments.json)
+        return list_site_runs(record, as_json=arguments.json, in_full=arguments.all)
     if arguments.json:
         print(json.dumps(asdict(run), indent=2))
     else:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, positive
 from roleml.cli.hub.user import connected
 from roleml.cli.launch import add_expected, add_surveying
+from roleml.cli.status.invitation import chosen_invitation, overview_for, url_or_invitation
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
@@ -29,7 +30,8 @@ rest. With a configuration, the command works without the plugin."""
 
 STATUS = f"""\
 Show the actors of an application: who is online, the status and backlog of each role, and the last errors.
-With a hub, also show its devices, and your runs with the devices that they wait for.
+With a hub, also show its devices, and your runs with the devices that they wait for. An invitation, in
+place of CONFIG or URL, shows the part of the hub that its holder may see.
 {SOURCES}"""
 
 TOP = f"""\
@@ -51,7 +53,7 @@ def register(commands: Any) -> None:
         "status", help="show actors, roles and their backlog", description=STATUS, epilog=STATUS_CODES
     )
     add_expected(status)
-    add_surveying(status)
+    add_surveying(status, broker_type=url_or_invitation)
     status.add_argument(
         "--strict", action="store_true", help="exit code 1 if an actor is not online, or has a problem"
     )
@@ -76,6 +78,9 @@ def run_status(arguments: argparse.Namespace) -> int:
     from roleml.messaging.exceptions import MsgConnectionError
     from roleml.monitoring.problems import problems
 
+    invitation = chosen_invitation(arguments)
+    if invitation:
+        return _print_hub(overview_for(invitation, arguments.name), arguments)
     try:
         with surveying(arguments) as surveyor:
             survey = surveyor.look(arguments.timeout)
@@ -85,12 +90,7 @@ def run_status(arguments: argparse.Namespace) -> int:
     except (MsgConnectionError, CommandError):  # the users of a hub need no right to survey the broker
         if arguments.config is not None or (overview := _overview(arguments)) is None:
             raise
-        print(
-            json.dumps({HUB: asdict(overview)}, indent=2)
-            if arguments.json
-            else "\n".join(status_lines(overview))
-        )
-        return int(arguments.strict and _is_troubled(overview))
+        return _print_hub(overview, arguments)
     if arguments.json:
         actors = asdict(survey)["actors"]
         for actor in actors.values():
@@ -106,6 +106,18 @@ def run_status(arguments: argparse.Namespace) -> int:
     absent = any(sight.presence != "online" for sight in survey.actors.values())
     troubled = absent or survey.short_of or any(problems(survey)) or (overview and _is_troubled(overview))
     return 1 if arguments.strict and troubled else 0
+
+
+def _print_hub(overview: Overview, arguments: argparse.Namespace) -> int:
+    """Print only a hub's devices and runs, and return the exit code."""
+    from roleml.hub.common.messages import HUB
+    from roleml.hub.common.status_text import status_lines
+
+    if arguments.json:
+        print(json.dumps({HUB: asdict(overview)}, indent=2))
+    else:
+        print("\n".join(status_lines(overview)))
+    return int(arguments.strict and _is_troubled(overview))
 
 
 def _overview(arguments: argparse.Namespace) -> Overview | None:

@@ -223,11 +223,18 @@ class Hub(Role, Runnable):
 
     @Service(expand=True)
     def get_admission(self, caller: RoleInstanceID) -> dict[str, Any]:
-        """Return the hub's `version`, and as `is_admitted` whether the caller is a device or a user of it."""
+        """Return the hub's `version`, and as `is_admitted` whether the caller is a device or a user of it.
+
+        `devices` has the caller's own `DeviceView`, if it has joined.
+        """
         name = caller.actor_name
         settings = self._settings()
         is_admitted = name == HUB or settings.is_device(name) or settings.is_user(name)
-        return {"version": version_with_commit(), "is_admitted": is_admitted}
+        with self._lock:
+            own_runs = [run.number for run in self._schedule.open if name in run.hosts.values()]
+            views = device_views(self._schedule, own_runs, time.time())
+        devices = [asdict(view) for view in views if view.name == name]
+        return {"version": version_with_commit(), "is_admitted": is_admitted, "devices": devices}
 
     # for users; the broker stores their tasks while the hub is offline
 

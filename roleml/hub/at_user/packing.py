@@ -16,7 +16,8 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
-from roleml.experiments.short_form.options import FEDERATED, STUDY, check_options, form_of, is_short
+from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short
+from roleml.experiments.short_form.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
@@ -201,7 +202,7 @@ class Draft:
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
-        options = value_at(study.short, FEDERATED) or {}
+        options = short_options(study.short) or {}
         if options.get("start_from"):
             start = experiment.path.parent / Path(options["start_from"]).expanduser()
             study = replace(

@@ -27,9 +27,7 @@ def earlier_checksums(start: Path, options: Mapping[str, Any]) -> dict[str, str]
         return None
     details = Run.read(folder).details
     earlier = details.get(OPTIONS) or {}
-    seed = options.get("seed") or 0
-    has_same_seed = seed != -1 and seed == (earlier.get("seed") or 0)
-    divides_alike = has_same_seed and all(earlier.get(name) == options.get(name) for name in _DIVIDING)
+    divides_alike = all(earlier.get(name) == options.get(name) for name in _DIVIDING)
     kinds = [caveat.kind for caveat in RunNotes.read(folder).caveats]
     has_seen_other_parts = CHANGED_SITES in details or CaveatKind.MAY_TEST_ON_TRAINED_ROWS in kinds
     if has_seen_other_parts or not divides_alike:

@@ -18,6 +18,7 @@ from roleml.hub.ui.layout import (
     ALL_RUNS,
     PAGE_STYLE,
     RunFilter,
+    code_block,
     ended_runs_section,
     folded_row,
     join_facts,
@@ -54,6 +55,13 @@ def run_banner(run: RunView) -> str:
     placed = ", ".join(f"{actor} on {device}" for actor, device in run.hosts.items() if actor != device)
     errors = "\n".join(f"{who}: {error}" for who, error in run.refusals.items() if split_failure(error)[1])
     card = _run_card(run, "./") + note(placed)
+    if run.queue_filter:
+        advice = (
+            f'Its connections and consumers have "run {run.number} of {run.owner}" in their names. '
+            "On the page of the queues, tick Regex, and filter by:"
+        )
+        content = note(advice) + code_block(run.queue_filter)
+        card += f"<details><summary>In RabbitMQ's management pages</summary>{content}</details>"
     if errors:
         card += f"<details><summary>The error in full</summary><pre>{escape(errors)}</pre></details>"
     return f'{PAGE_STYLE}<a class="back" href="../../">All runs</a><div class="banner">{card}</div>'

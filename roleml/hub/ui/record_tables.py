@@ -116,8 +116,11 @@ def _earlier_trust(record: SiteRecord, run: SiteRun) -> str:
     return ""
 
 
-def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:
-    """Return a row for each run, with its details. While a run waits, ended ones only have their outcome."""
+def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = False) -> list[str]:
+    """Return a row for each run, with its details.
+
+    Unless `in_full` is set, ended runs only have their outcome, except for the newest if no run waits.
+    """
     if not runs:
         return [f"no run has been offered to the device in {record.folder} yet"]
     rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
@@ -126,7 +129,8 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun]) -> list[str]:
     one_waits = any(run.state == "waiting" for run in runs)
     for run, row in zip(runs, rest, strict=True):
         details = run_details(record, run)
-        if one_waits and not run.is_open:
+        is_in_focus = run.is_open or (run is runs[-1] and not one_waits)
+        if not (in_full or is_in_focus):
             details = [(label, text) for label, text in details if label in _OUTCOME]
         lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
     return lines

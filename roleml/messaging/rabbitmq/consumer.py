@@ -166,9 +166,9 @@ class Consumer:
         number = yield from topology.declare_inbox(
             admin, me, on_cluster=on_cluster, old=self._operations.old_queues, label=self._connection.label
         )
-        tag = topology.consumer_tag(me, OWN_ENDPOINT, Kind.TASK)
+        inbox, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
         self._inbound.tasks.expect(tag, number, is_open=OWN_ENDPOINT in opened)
-        yield from self._consume(topology.inbox_queue(me), tag, exclusive=True)
+        yield from self._consume(inbox, tag, exclusive=True)
         # A broker without free memory does not answer after this message, so the next step fails with the
         # reason.
         self._process.wills.write(me)
@@ -272,7 +272,8 @@ class Consumer:
         yield from self._consume(queue, tag)
 
     def _queue_and_tag(self, name: str, kind: Kind) -> tuple[str, str]:
-        return topology.request_queue(self._name, name, kind), topology.consumer_tag(self._name, name, kind)
+        tag = topology.labelled_tag(topology.consumer_tag(self._name, name, kind), self._connection.label)
+        return topology.request_queue(self._name, name, kind), tag
 
     def _unbind(
         self, admin: pika.channel.Channel, name: str, endpoint: Endpoint, *, keep_tasks: bool, was_open: bool
@@ -311,8 +312,7 @@ class Consumer:
 
     def _release_inbox(self, admin: pika.channel.Channel) -> Steps:
         if self._has_own_tasks:
-            yield partial(
-                self._channel.basic_cancel, topology.consumer_tag(self._name, OWN_ENDPOINT, Kind.TASK)
-            )
+            _, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
+            yield partial(self._channel.basic_cancel, tag)
         else:
             yield partial(admin.queue_delete, topology.inbox_queue(self._name))

@@ -294,7 +294,8 @@ class LastWills:
             partial(admin.queue_declare, queue, durable=True, arguments=arguments),
             partial(admin.queue_bind, queue, topology.CALL, self._key),
         )
-        yield partial(channel.basic_consume, queue, self._take, consumer_tag="wills")
+        tag = topology.labelled_tag("wills", self._connection.label)
+        yield partial(channel.basic_consume, queue, self._take, consumer_tag=tag)
         self._connection.later(RENEWED_S, partial(self._renew, channel))
 
     def delete(self, admin: pika.channel.Channel) -> Steps:

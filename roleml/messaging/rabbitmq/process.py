@@ -155,7 +155,8 @@ class Process:
         yield from self.wills.declare(admin, held, wills)
         yield partial(events.basic_qos, prefetch_count=PREFETCH)
         take = partial(self._take, Acks(self.consuming, events))
-        yield partial(events.basic_consume, self.queue, take, consumer_tag="process")
+        tag = topology.labelled_tag("process", self.consuming.label)
+        yield partial(events.basic_consume, self.queue, take, consumer_tag=tag)
 
     def queues_ready(self) -> None:
         for member in self._members:

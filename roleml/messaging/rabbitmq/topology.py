@@ -73,6 +73,13 @@ def consumer_tag(actor: str, endpoint: str, kind: Kind) -> str:
     return f"{actor}:inbox" if endpoint == OWN_ENDPOINT else f"{actor}/{endpoint}:{kind.value}s"
 
 
+def labelled_tag(tag: str, label: str) -> str:
+    """Add the ``label`` of a broker URL to the name of a consumer, within AMQP's limit of 255 bytes."""
+    if not label:
+        return tag
+    return f"{tag} for {label}".encode()[:255].decode(errors="ignore")
+
+
 def inbox_queue(actor: str) -> str:
     """Return the queue for replies and requests to the actor itself. Its consumer owns the actor's name."""
     return f"q.{actor}.@inbox"

@@ -55,7 +55,7 @@ class BrokerURL:
     - ``cadata``: the text of a ``cafile``, quoted;
     - ``proxy``: the URL of an HTTP proxy through which to reach the broker, quoted. It needs ``amqps``;
     - ``identity``: see :meth:`identity_of`;
-    - ``label``: a text that the management pages show for each connection and queue.
+    - ``label``: a text that the management pages show for each connection, consumer and queue.
 
     The files are read again for each connection, so new passwords and certificates need no restart.
 

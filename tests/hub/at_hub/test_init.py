@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import configparser
 import json
+import re
 import shlex
 import ssl
 import subprocess
@@ -25,7 +26,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import wrapped_transports
-from tests.actors import Actors, Probe
+from tests.actors import Actors, Probe, wait_until
 from tests.broker.node import Node
 from tests.broker.test_tls import make_certificates
 
@@ -207,6 +208,12 @@ def test_an_admin_sees_the_run_of_each_queue_and_connection(managed_node: Node) 
         assert {each["arguments"].get("x-rml-label") for each in queues} == {"run 14 of alice"}
         names = node.list_connections(vhost)
         assert ["for run 14 of alice" in json.dumps(each) for each in names] == [True, True]
+        of_actor = [each["name"] for each in queues if "@wills" not in each["name"]]
+        assert [each["name"] for each in queues if re.search(network.queue_filter, each["name"])] == of_actor
+        other_run = Network(url, Assignment(15, "alice", "other", {"north": "north"}), ["north"])
+        assert not re.search(other_run.queue_filter, str(of_actor))
+        wait_until(lambda: api.get("consumers", vhost))
+        assert all(each["consumer_tag"].endswith("run 14 of alice") for each in api.get("consumers", vhost))
     finally:
         actors.stop()
         node.delete_vhost(vhost)

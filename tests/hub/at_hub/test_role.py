@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections.abc import Iterator
+from contextlib import nullcontext
 from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from roleml.cli.main import main
 from roleml.core.actor.actor import BaseActor
 from roleml.core.context import ActorProfile, Context
 from roleml.hub.at_hub.role import QUIET_S, Hub
@@ -314,3 +317,47 @@ def test_the_submitters_notes_outlast_a_restart_and_reach_no_device(place: Place
     place.restart()
     assert place.alice.view(1).notes == ["warning: these sites will refuse; south: it has a rule"]
     assert "south" not in str(place.check_in(place.north))
+
+
+def test_the_hub_tells_its_refusal_without_queuing_the_run(place: Place) -> None:
+    assert place.alice.get_refusal(submission()) == ""
+    place.settings = replace(place.settings, signed_only=True)
+    assert "signed" in place.alice.get_refusal(submission())
+    assert place.alice.overview().runs == []
+    with pytest.raises(CommandError, match="not among the 'users'"):
+        place.dave.get_refusal(submission())
+
+
+def test_the_server_keeps_the_highest_min_count_of_a_site_also_after_a_restart(place: Place) -> None:
+    def min_counts() -> dict[str, int]:
+        return place.check_in(place.hub.roles["machine"]).runs[0].min_counts
+
+    place.alice.submit(submission())
+    place.accept(place.north)
+    wait_until(lambda: place.alice.view(1).state == "running")
+    place.check_in(place.north, min_count=7)
+    wait_until(lambda: min_counts() == {"north": 7})
+    place.alice.submit(submission())  # returns when the queue is stored
+    place.restart()
+    assert place.check_in(place.north, min_count=3).runs[0].min_counts == {}
+    assert min_counts() == {"north": 7}
+
+
+@pytest.mark.parametrize("flags", [[], ["--broker"]])
+def test_status_shows_what_the_holder_of_an_invitation_may_see(
+    place: Place, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], flags: list[str]
+) -> None:
+    def seen_by(name: str) -> tuple[list[str], list[int]]:
+        assert main(["status", *flags, f"{name}.invitation", "--json"]) == 0
+        shown = json.loads(capsys.readouterr().out)[HUB]
+        return [site["name"] for site in shown["devices"]], [run["number"] for run in shown["runs"]]
+
+    monkeypatch.setattr(
+        "roleml.hub.at_user.client.connect", lambda file, _: nullcontext(getattr(place, Path(file).stem))
+    )
+    place.alice.submit(submission())
+    place.check_in(place.north)
+    place.check_in(place.dave)
+    assert seen_by("alice") == (["dave", "north"], [1])
+    assert seen_by("bob") == (["dave", "north"], [])
+    assert seen_by("north") == (["north"], [])

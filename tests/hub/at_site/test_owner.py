@@ -242,3 +242,17 @@ def test_the_advice_for_an_architecture_without_secure_sums_can_be_followed(arch
 def test_the_advice_for_a_robust_merger_is_to_remove_it(option: str) -> None:
     refusal = Site(requires=["secure-sum"]).offer(network_run(**{option: "median"}, updates=None))
     assert f"remove '{option}" in refusal
+
+
+def test_the_list_has_the_open_and_the_recent_runs(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("roleml.cli.hub.owner.RECENT_RUNS", 1)
+    site = Site(approve=True)
+    for _ in range(3):
+        site.offer(network_run())
+    for number in (2, 3):
+        site.record.stop(number, "")
+    for flags, numbers in (([], ["1", "3"]), (["--all"], ["1", "2", "3"])):
+        assert main(["runs", "north", *flags]) == 0
+        assert re.findall(r"(?m)^(\d+) +alice", capsys.readouterr().out) == numbers

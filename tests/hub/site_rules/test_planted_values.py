@@ -62,11 +62,15 @@ def leaves_of(value: Any) -> Iterator[Any]:
 
 
 def found_in(seen: Seen, folder: Path) -> set[str]:
-    """Return the planted values in all messages of both directions, and in the results.
+    """Return the planted values in all messages of both directions, and in the results with their caveats.
 
     The hub's questions show what it has learnt from secure sums.
     """
-    files = [each for each in seen.folder.glob("*.json") if each.name in ("outcome.json", "model.json")]
+    files = [
+        each
+        for each in seen.folder.glob("*.json")
+        if each.name in ("outcome.json", "model.json", "notes.json")
+    ]
     results = [json.loads(each.read_text()) for each in files]
     for each in results:
         each.pop("warnings", None)  # in a thread, the server has those of the devices too

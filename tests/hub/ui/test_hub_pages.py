@@ -97,3 +97,8 @@ def test_ended_runs_are_dated_lines_that_can_be_filtered(run_filter: RunFilter, 
     assert "has not joined" in page
     assert "<script>" not in page
     assert "faint bad" not in page
+
+
+def test_the_page_of_a_run_has_the_filter_for_its_queues() -> None:
+    assert "@(1f|2e)" in run_banner(RunView(7, "alice", "study", "running", queue_filter="@(1f|2e)"))
+    assert "RabbitMQ" not in run_banner(RunView(7, "alice", "study", "finished"))

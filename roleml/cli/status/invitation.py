@@ -1,0 +1,74 @@
+"""`roleml status INVITATION`: the part of a hub that the holder of an invitation may see."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from roleml.cli.hub.user import connected, say
+from roleml.cli.launch import broker_url
+from roleml.shared.usage import CommandError
+
+if TYPE_CHECKING:
+    from roleml.hub.common.messages import Overview
+
+
+def url_or_invitation(text: str) -> str:
+    """Parse an option that is a broker URL, or the path of an invitation."""
+    return text if _is_invitation(text) else broker_url(text)
+
+
+def chosen_invitation(arguments: argparse.Namespace) -> str | None:
+    """Return the invitation in the arguments, or that of the environment if nothing names a broker."""
+    from roleml.hub.common.login import INVITATION
+
+    given: list[str] = [text for text in (arguments.config, arguments.broker) if text]
+    if not given and not os.environ.get("ROLEML_BROKER"):
+        return os.environ.get(INVITATION)
+    if not any(map(_is_invitation, given)):
+        return None
+    if len(given) > 1 or arguments.management:
+        raise CommandError("an invitation names its broker and its hub; remove the other file or address")
+    return given[0]
+
+
+def overview_for(invitation: str, name: str | None) -> Overview:
+    """Ask the hub for the sites and runs of a user, or for a site's own state.
+
+    Raises:
+        CommandError: the hub does not admit the holder.
+        MsgConnectionError: the broker or the hub cannot be reached.
+    """
+    from roleml.hub.common.messages import DeviceView, Overview, from_mapping
+    from roleml.messaging.observers import owner_of
+
+    with connected(argparse.Namespace(broker=invitation, name=name)) as client:
+        try:
+            return client.overview()
+        except CommandError:  # the holder is not a user
+            admission = client.ask("get-admission")
+            if not admission["is_admitted"]:
+                raise
+        site = owner_of(client.profile.name)
+    say(f"a site sees only itself; for its runs and approvals: roleml runs {invitation}")
+    if "devices" not in admission:
+        return Overview(site, devices=[DeviceView(site, "invited", "the hub is too old to tell more")])
+    devices = [from_mapping(DeviceView, view) for view in admission["devices"]]
+    return Overview(site, devices=devices, invited=[] if devices else [site])
+
+
+def _is_invitation(text: str) -> bool:
+    """Return True for the path of an invitation, even if its holder has renamed the file."""
+    from roleml.shared.yaml_files import YAMLError, load_yaml
+
+    if "://" in text:
+        return False
+    if Path(text).suffix == ".invitation":
+        return True
+    try:
+        document = load_yaml(text)
+    except (OSError, YAMLError):  # the reader of configurations reports this
+        return False
+    return isinstance(document, dict) and document.keys() >= {"broker", "password"}

@@ -1,0 +1,130 @@
+"""A result on sites says what it lacks, and tells no planted value, small total or site of a rare class."""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from roleml.core.logs import logged_warnings
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.submission import Study
+from roleml.hub.execution import process
+from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
+from roleml.hub.site_rules.rules import SAFE_RULES
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.recorder.entries import RECORD, RecordReader
+from roleml.library.recorder.logs import LOGS, read_logs
+from roleml.runs.notes import RunNotes
+from roleml.runs.place import SITE_CHECKSUMS
+from roleml.runs.run import Run
+from tests.hub.site_rules.test_planted_values import found_in
+from tests.hub.sites import NAMES, Seen, Sites, network_run, schema, statistics, trees, write_tables
+
+DISEASES = schema(["flu", "cold"], "disease")
+MAY_LACK_ROWS = Caveat(CaveatKind.RARE_ROWS_MAY_BE_MISSING, sites=NAMES)
+
+
+@pytest.fixture
+def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Sites:
+    write_tables(tmp_path)
+    return Sites(tmp_path, monkeypatch, *NAMES)
+
+
+def caveats_of(seen: Seen, sites: Sites) -> list[Caveat]:
+    """Return the caveats of a run, which must have finished without sending a planted value."""
+    assert (seen.reasons, seen.error, found_in(seen, sites.folder)) == ([], "", set())
+    assert "rare classes" not in str(seen.sent)
+    return list(RunNotes.read(seen.folder).caveats)
+
+
+def study_of(config: Any, folder: Path) -> Study:
+    (folder / "next.yaml").write_text(json.dumps(config))
+    return read_submission(folder / "next.yaml").study
+
+
+def test_sites_train_and_test_without_a_rare_class_and_the_result_says_so(sites: Sites) -> None:
+    trained = sites.run(network_run(schema=DISEASES, validation=0), SAFE_RULES)
+    assert caveats_of(trained, sites) == [MAY_LACK_ROWS]
+    test = {"data": "patients", "test_only": True, "start_from": str(trained.folder)}
+    tested = sites.run({"federated": test}, SAFE_RULES)
+    assert caveats_of(tested, sites) == [MAY_LACK_ROWS]
+    assert Run.read(tested.folder).result["test_samples"] == 2 * 58
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"updates": None}, []),
+        ({"updates": None, "schema": DISEASES}, [Caveat(CaveatKind.RARE_ROWS_LEFT_OUT)]),
+        ({"updates": "secure-sum"}, [MAY_LACK_ROWS]),
+        ({"updates": None, "epsilon": 8}, [MAY_LACK_ROWS]),
+    ],
+)
+def test_the_caveat_depends_on_the_data_only_with_plain_updates(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], expected: list[Caveat]
+) -> None:
+    monkeypatch.delenv("ROLEML_KEYS")
+    seen = sites.run(network_run(validation=0, **options), {"min_count": 5})
+    assert caveats_of(seen, sites) == expected
+
+
+def test_a_silent_site_counts_by_its_rule_if_the_run_can_have_classes(tmp_path: Path) -> None:
+    omissions = {"north": False, "south": None}
+    assert rare_row_caveats(study_of(trees(), tmp_path), omissions) == [MAY_LACK_ROWS]
+    for config in (statistics(), trees(task="regression")):
+        assert rare_row_caveats(study_of(config, tmp_path), omissions) == []
+
+
+@pytest.mark.parametrize("run_of", [network_run, trees])
+def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: Any) -> None:
+    for name, ill in zip(NAMES, (10, 0), strict=True):
+        rows = [f"{30 + number % 41},{'yes' if number < ill else 'no'}" for number in range(100)]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,readmitted", *rows]))
+    seen = sites.run(run_of(scores=["confusion", "per_class", "auc"], metric="f1"), SAFE_RULES)
+    assert Caveat(CaveatKind.SMALL_TOTALS_HIDDEN) in caveats_of(seen, sites)
+    assert "of the classes" not in str(seen.sent)
+    entries = [entry.values for entry in RecordReader(seen.folder / RECORD).new()]
+    scores = [item for values in (*entries, Run.read(seen.folder).result) for item in values.items()]
+    by_class = [value for name, value in scores if name.endswith(("confusion", "per_class", "auc", "f1"))]
+    assert by_class
+    assert all(value is None or math.isnan(float(value)) for value in by_class)
+
+
+def test_no_identifier_of_several_visits_reaches_the_trees(sites: Sites) -> None:
+    for name in NAMES:
+        rows = [f"zq{name}{row // 8},{30 + row % 41},{('no', 'yes')[row // 8 % 2]}" for row in range(160)]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["patient,age,readmitted", *rows]))
+    assert caveats_of(sites.run(trees(), SAFE_RULES), sites) == [MAY_LACK_ROWS]
+    assert found_in(sites.run(trees(), {"min_count": 5}), sites.folder)
+
+
+def test_a_continued_run_has_a_caveat_unless_its_test_part_is_the_same(sites: Sites) -> None:
+    sites.secret = "of the machine"
+    first = sites.run(network_run(), {})
+    checksums = Run.read(first.folder).details[SITE_CHECKSUMS]
+    caveat = Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)
+    for options, expected in (({"lr": 0.5, "seed": 3}, []), ({"test": 0.3}, [caveat]), ({"test": 0}, [])):
+        study = study_of(network_run(start_from=str(first.folder), **options), sites.folder)
+        assert trained_row_caveats(study, checksums) == expected
+        assert str(sites.folder) not in repr(study)
+
+    with (sites.folder / "north.csv").open("a") as file:
+        file.write("\nnew,50,1.5,flu,none,no")
+    second = sites.run(network_run(start_from=str(first.folder)), {})
+    assert caveat in caveats_of(second, sites)
+    third = study_of(network_run(start_from=str(second.folder)), sites.folder)
+    assert trained_row_caveats(third, Run.read(second.folder).details[SITE_CHECKSUMS]) == [caveat]
+
+
+def test_a_warning_from_before_the_start_arrives_censored(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = "the data differ from those with which this run began"
+    monkeypatch.setattr(process, "keep_own_scores", lambda *_: logged_warnings.add(f"{text}: 'zqnorth003'"))
+    seen = sites.run(network_run(), SAFE_RULES)
+    assert found_in(seen, sites.folder) == set()
+    assert sorted(line.actor for line in read_logs(seen.folder / LOGS) if text in line.text) == list(NAMES)
