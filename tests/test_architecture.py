@@ -81,6 +81,7 @@ TIME_OF_DAY = {
     "roleml/shared/accounting/call_log.py",
     "roleml/cli/prometheus/collector.py",
     "roleml/cli/remote/tail.py",
+    "roleml/hub/execution/journal.py",
     "roleml/hub/execution/process.py",
     "roleml/hub/at_hub/role.py",
     "roleml/monitoring/problems.py",

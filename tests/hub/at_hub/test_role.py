@@ -338,6 +338,7 @@ def test_the_server_keeps_the_highest_min_count_of_a_site_also_after_a_restart(p
     place.check_in(place.north, min_count=7)
     wait_until(lambda: min_counts() == {"north": 7})
     place.alice.submit(submission())  # returns when the queue is stored
+    (place.folder / "runs" / "1").mkdir(parents=True)  # else the run begins again
     place.restart()
     assert place.check_in(place.north, min_count=3).runs[0].min_counts == {}
     assert min_counts() == {"north": 7}
