@@ -83,12 +83,6 @@ def test_labels_keep_their_shape_and_their_sign() -> None:
         assert len(run.predict(x)) == len(x)
 
 
-def test_a_resumed_run_is_the_same_run() -> None:
-    train_in_order(mine.Classifier, rounds=1, checkpoint="state")
-    resumed = train_in_order(mine.Classifier, checkpoint="state", resume=True)
-    assert_same(resumed.model, train_in_order(mine.Classifier).model, 0)
-
-
 @pytest.mark.parametrize(
     "options",
     [{"algorithm": name} for name in ("fedprox", "scaffold", "ditto")]

@@ -29,12 +29,22 @@ SAMPLES = {
 }
 
 
-@pytest.mark.parametrize("backend", FILES)
-def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tmp"]
-    command += [f"tests/frameworks/{name}_checks.py" for name in FILES[backend]]
-    if not os.environ.get("ROLEML_ALL_TASKS"):
-        command += ["-k", SAMPLES[backend]]
-    environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(tmp_path)}
+def run_checks(backend: str, names: list[str], selection: str, folder: Path) -> None:
+    """Run those tests of the files `NAME_checks.py` that pytest's option `-k` selects."""
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
+    command += ["-k", selection, *(f"tests/frameworks/{name}_checks.py" for name in names)]
+    environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(folder)}
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize("backend", FILES)
+def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> None:
+    selection = "" if os.environ.get("ROLEML_ALL_TASKS") else SAMPLES[backend]
+    run_checks(backend, FILES[backend], selection, tmp_path)
+
+
+def test_every_kind_of_model_keeps_the_contract(tmp_path: Path) -> None:
+    run_checks("torch", ["contract"], "", tmp_path)
+    if os.environ.get("ROLEML_ALL_TASKS"):
+        run_checks("jax", ["contract"], "keras", tmp_path)

@@ -13,6 +13,7 @@ from roleml import federated
 from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.finding import runs_in
 from roleml.runs.reading.reader import Reader
+from tests import four_methods
 from tests.programs import run_program
 from tests.released import studies
 
@@ -128,6 +129,41 @@ def test_a_stored_best_round_stays_the_best_if_all_later_ones_are_worse(package_
 
     assert best_round(2, version) == 0
     assert best_round(4, None) == 0
+
+
+KILLED_PROGRAM = """
+import os, signal, sys
+import numpy as np
+from four_methods import Linear
+from roleml import federated
+
+class Model(Linear):
+    epochs = 0
+
+    def train(self, batches, **options):
+        self.epochs += 1
+        if self.epochs == 3 and "kill" in sys.argv:
+            os.kill(os.getpid(), signal.SIGKILL)
+        return super().train(batches, **options)
+
+def weight(checkpoint):
+    x = np.random.default_rng(0).normal(size=(200, 4))
+    options = {"clients": 2, "rounds": 4, "metric": "loss", "checkpoint": checkpoint, "resume": True}
+    run = federated.train(Model, (x, x[:, :3].argmax(axis=1)), quiet=True, **options)
+    return len(run.metrics), run.model.weight.tolist()
+
+assert weight("saved") == (2, weight("whole")[1])
+"""
+
+
+@pytest.mark.parametrize("version", ["a1609ed9", "8cd27e4", None])
+def test_a_killed_run_of_a_model_without_state_keeps_its_training(package_of, tmp_path, version):
+    shutil.copy(four_methods.__file__, tmp_path)
+    (tmp_path / "program.py").write_text(KILLED_PROGRAM)
+    _, output = run_program(tmp_path, "program", "kill", PYTHONPATH=package_of(version))
+    assert "Traceback" not in output
+    code, output = run_program(tmp_path, "program", PYTHONPATH=package_of(None))
+    assert code == 0, output
 
 
 class TestSweeps:
