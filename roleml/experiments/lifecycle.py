@@ -37,6 +37,7 @@ from roleml.experiments.saved_model import (
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.recorded_options import short_options
 from roleml.experiments.validation import require_valid
+from roleml.runs.baseline_guard import caveats_against_totals
 from roleml.runs.compat import LossUnit
 from roleml.runs.earlier_files import output_files
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
@@ -226,11 +227,13 @@ def end_run(
     if value_at(run.details, OPTIONS, "test_only"):  # it saves no model that would name the classes
         classes = value_at(outcome.result, "classes") or ()
         replace(RunNotes.read(run.folder), classes=classes).write(run.folder)
+        add_notes(run.folder, (), caveats_against_totals(Scores.of(outcome.result).headline))
     if AT_HUB in run.details and OPTIONS in run.details and isinstance(outcome.result, Mapping):
         from roleml.runs.baseline_lines import baseline_of_totals  # needs NumPy, as such a run does
 
         tested = Scores.of(outcome.result).headline
-        add_notes(run.folder, baseline_of_totals(tested, RunNotes.read(run.folder).classes))
+        lines = baseline_of_totals(tested, RunNotes.read(run.folder).classes)
+        add_notes(run.folder, lines, caveats_against_totals(tested))
     replace_text(run.folder / OUTCOME, replace(outcome, run=run).to_json() + "\n")
 
 

@@ -31,7 +31,7 @@ from roleml.federated.loading import description_in
 from roleml.library.architectures import make_architecture
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
-from roleml.library.data.baseline import absent_classes, rare_classes
+from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
 from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
@@ -42,6 +42,7 @@ from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.scoring.tally import Tally
 from roleml.library.updates.pipeline import read_steps
+from roleml.runs.baseline_guard import caveats_against_baseline
 from roleml.runs.baseline_lines import baseline_of_data
 from roleml.runs.compare.differences import format_setting
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
@@ -204,7 +205,10 @@ class Overview:
         if options.model:
             yield _display_name(options.model), ", ".join(self._model_facts())
             if plan.data is not None and standardised_columns(plan.schema, plan.data.options.normalize):
-                yield "note", STANDARDISED
+                if options.model == "mlp":  # it has no expectations
+                    yield "inputs", "the table's numbers are standardised"
+                else:
+                    yield "note", STANDARDISED
             yield from self._inferred_argument_notes()
             yield from self._model_output_notes()
         line = self._describe_architecture()
@@ -420,6 +424,9 @@ class Overview:
         absent = absent_classes(data, split)
         if absent and not scores.headline.classes_without_samples():  # else the reader finds them
             yield Caveat(CaveatKind.CLASSES_NOT_TESTED, absent)
+        baseline = baseline_of(data, split, self.model)
+        if baseline is not None:
+            yield from caveats_against_baseline(scores.headline, baseline.scores, data.size(split))
 
     def _rare_class_lines(self, data: Data, split: str, folder: Path, per_class: Any) -> Iterator[Line]:
         """Yield a summary line with recall, precision and F1 for each of up to three rare classes.

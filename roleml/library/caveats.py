@@ -22,6 +22,7 @@ class CaveatKind(str, Enum):
 
     RARE_ROWS_LEFT_OUT = "rare-rows-left-out"
     RARE_ROWS_MAY_BE_MISSING = "rare-rows-may-be-missing"
+    WORSE_THAN_BASELINE = "worse-than-baseline"
     CLASSES_NOT_TESTED = "classes-not-tested"
     COLUMNS_LEFT_OUT = "columns-left-out"
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
@@ -39,6 +40,10 @@ _TEXTS = {
     ),
     CaveatKind.RARE_ROWS_MAY_BE_MISSING: (
         "the rule 'min_count' of {sites} leaves out the rows of rare classes, so the scores may lack rows"
+    ),
+    CaveatKind.WORSE_THAN_BASELINE: (
+        "the model scores clearly worse than a constant prediction. Unless it favours a rare class on "
+        "purpose, check the scales of its inputs and target, its loss and its learning rate"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores count no samples of {names}, so they do not tell whether the model recognises any"

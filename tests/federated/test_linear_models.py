@@ -13,6 +13,8 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
 from roleml import federated
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.needed_features import needed_features
 
 
 def patients(count: int, seed: int) -> tuple[Any, Any]:
@@ -91,4 +93,20 @@ def test_a_continued_run_keeps_the_corrections_of_its_clients() -> None:
     continued = train(LogisticRegression(), SKEWED, rounds=5, checkpoint="state", resume=True)
     np.testing.assert_array_equal(
         continued.model.coef_, train(LogisticRegression(), SKEWED, rounds=5).model.coef_
+    )
+
+
+@pytest.mark.parametrize(("architecture", "needs"), [("server", ["linear models"]), ("local", [])])
+def test_old_sites_get_only_runs_with_their_own_rule(architecture: str, needs: list[str]) -> None:
+    config = experiment_of(model=LogisticRegression(), data=SIMILAR, architecture=architecture).config
+    assert needed_features(config, None, has_weights=False) == needs
+
+
+def test_the_pooled_baseline_has_the_fit_of_scikit_learn() -> None:
+    options = {"rounds": 2, "test": 0.2, "validation": 0.2, "metric": "loss", "baselines": True}
+    run = train(LogisticRegression(C=0.01), SIMILAR, **options)
+    x, y = run.data.arrays("test")
+    right = log_loss(y, LogisticRegression(C=0.01).fit(*run.data.arrays("train")).predict_proba(x))
+    assert f"{right:.3f}" == next(
+        line.split()[-1] for line in str(run).splitlines() if line.split()[0] == "mean"
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from pathlib import Path
 from typing import Any
 
 import lightning
@@ -13,6 +14,8 @@ from sklearn.metrics import f1_score
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
+from roleml.federated.training import experiment_of
+from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.models.lightning import LightningModel
 from roleml.library.models.torch.wrapped import ModuleModel
 from tests.frameworks import lightning_models as mine
@@ -303,3 +306,17 @@ def test_one_hot_labels_with_a_cross_entropy_are_scored_as_classes() -> None:
     assert run.predict(x) == federated.load(run.folder, module).predict(x) == predicted
     assert run.result["clients.test_f1"] == pytest.approx(f1_score(y, predicted, average="macro"))
     assert run.result["clients.test_accuracy"] == pytest.approx(np.mean(y == predicted))
+
+
+def read_prices(path: str) -> Any:
+    x = CLIENTS[0][0]
+    return x, 500 + 100 * x[:, 0]
+
+
+def test_the_scale_of_a_standardised_target_does_not_leave_a_site() -> None:
+    Path("north").touch()
+    options = {"model": WithLoss(1, torch.nn.MSELoss()), "reader": read_prices, "optimizer": "sgd"}
+    section = experiment_of(data="north", **options).short["federated"]
+    public = FormatDescriber({**section, "source": "north"}).public_format([])
+    assert "scale" not in public.module_arguments
+    assert public.schema["target_mean"] == [0]

@@ -9,16 +9,18 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 
 from roleml.experiments.short_form import models as compiler
 from roleml.federated.training import experiment_of
+from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.packing import Draft
 from roleml.shared import named
-from tests.frameworks.keras_models import numbered
+from tests.frameworks.keras_models import keras, numbered
 from tests.frameworks.lightning_models import Classifier
-from tests.frameworks.samples import train_in_order
+from tests.frameworks.samples import points, train_in_order
 from tests.released.conftest import package_of  # noqa: F401  # a fixture
 
 # Keras causes this warning when a model on the torch backend is copied.
@@ -89,3 +91,19 @@ def test_a_run_that_began_as_a_plain_module_continues_so(make: Any) -> None:
         whole = train_in_order(make(), rounds=2)
     resumed = train_in_order(make(), rounds=2, checkpoint="state", resume=True)
     torch.testing.assert_close(list(resumed.model.parameters()), list(whole.model.parameters()))
+
+
+@pytest.mark.parametrize(
+    ("outputs", "labels", "needs"),
+    [(3, "classes", []), (3, "one-hot", ["one-hot scores"]), (1, "prices", ["standardised targets"])],
+)
+def test_an_old_site_gets_only_the_keras_runs_that_it_reads_rightly(
+    outputs: int, labels: str, needs: Any
+) -> None:
+    x, y = points(40)
+    data = x, {"classes": y, "one-hot": np.eye(3)[y], "prices": 500 + x[:, 0]}[labels]
+    model = keras.Sequential(
+        [keras.Input((4,)), keras.layers.Dense(outputs, "softmax" if outputs > 1 else None)]
+    )
+    config = experiment_of(model=model, data=data, clients=2).config
+    assert needed_features(config, None, has_weights=False) == ["Keras", *needs]

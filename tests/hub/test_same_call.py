@@ -12,13 +12,16 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 from safetensors.torch import load_file
+from sklearn.linear_model import LogisticRegression
 
 from roleml import federated
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
@@ -248,3 +251,19 @@ def test_schedules_and_the_round_reach_the_sites(world: World, mine: Any) -> Non
     options |= {"lr": lambda number: 0.1 / (1 + number), "epochs": {0: 2, 1: 1}}
     simulated = federated.train(data=paths, **options)
     assert_same_weights(simulated, federated.train(data="scans", **options, **at_hub(world)))
+
+
+def test_a_logistic_regression_on_sites_reaches_the_fit_on_all_rows(world: World, mine: Any) -> None:
+    random = np.random.default_rng(0)
+    x = random.normal(size=(180, 2)).round(3)
+    y = (x[:, 0] + random.normal(size=180) > 0.5).astype(int)
+    rows = np.column_stack([x, y])[y.argsort()]  # two sites have no ill patients
+    with ExitStack() as undo:
+        for site, own in zip(SITES, np.split(rows, [30, 90]), strict=True):
+            file = world.folder / f"{site}.csv"
+            undo.callback(file.write_text, file.read_text())
+            np.savetxt(file, own, "%g", ",", header="a,b,ill", comments="")
+        options = {"target": "ill", "rounds": 15, "test": 0, "validation": 0, "normalize": False}
+        run = federated.train(LogisticRegression(C=0.05), "patients", **options, **at_hub(world))
+    right = LogisticRegression(C=0.05).fit(x, y)
+    np.testing.assert_allclose(run.model.predict_proba(x), right.predict_proba(x), atol=0.02)

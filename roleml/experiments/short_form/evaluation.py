@@ -84,6 +84,7 @@ def summary_scores(schema: Schema, model_class: str, scores: Sequence[str]) -> l
         "lenet5",
         *TORCH_WRAPPERS,
         KERAS,
+        "estimator",
         "pretrained",
         "trees",
     ) or bool(scores)

@@ -104,7 +104,8 @@ def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[st
         return {}
     is_guess = own_scale is None and may_guess_from_outputs(plan)
     has_images = plan.data is not None and plan.data.targets.y.ndim > 2
-    if is_guess and (has_images or _has_own_loss_and_optimizer(plan, example)):
+    is_unknown = scale == [[0.0] * plan.schema.outputs, [1.0] * plan.schema.outputs]  # as after a survey
+    if is_guess and (is_unknown or has_images or _has_own_loss_and_optimizer(plan, example)):
         return {}
     tried = config
     if is_lightning:

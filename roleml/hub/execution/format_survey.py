@@ -72,6 +72,8 @@ class FormatDescriber(TermClient):
         arguments = found.module_arguments
         if arguments and "failure" in arguments.get("trial", ()):  # the error may quote values
             arguments["trial"]["failure"] = "its trial has failed at a site"
+        if arguments:  # the mean of the target stays here, so a Lightning module learns the real numbers
+            arguments.pop("scale", None)
         own = plan.schema
         targets = len(own.target_mean)
         schema = Schema(
