@@ -17,7 +17,7 @@ from roleml.messaging.rabbitmq.url import CONNECT_TIMEOUT_S, BrokerURL
 from roleml.monitoring.problems import problems
 from roleml.monitoring.survey import Survey
 from roleml.shared.usage import CommandError, reading
-from roleml.shared.yaml_files import load_yaml
+from roleml.shared.yaml_files import load_yaml_with_marks
 
 
 def examine_invitation(file: Path) -> Iterator[Finding]:
@@ -44,7 +44,7 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
 def _read_login(file: Path) -> tuple[str, str]:
     """Validate the file of a device, a user or the hub, and return its name and its broker URL."""
     with reading(file):
-        document = load_yaml(file)
+        document, _ = load_yaml_with_marks(file, log=False)
     keys_of_hub = HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys()
     if isinstance(document, dict) and not keys_of_hub.isdisjoint(document):
         return machine_login(read_settings(HubSettings, file), None, HUB)

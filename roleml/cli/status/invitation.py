@@ -54,7 +54,7 @@ def overview_for(invitation: str, name: str | None) -> Overview:
         site = owner_of(client.profile.name)
     say(f"a site sees only itself; for its runs and approvals: roleml runs {invitation}")
     if "devices" not in admission:
-        return Overview(site, devices=[DeviceView(site, "invited", "the hub is too old to tell more")])
+        return Overview(site, devices=[DeviceView(site, "admitted", "the hub is too old to tell more")])
     devices = [from_mapping(DeviceView, view) for view in admission["devices"]]
     return Overview(site, devices=devices, invited=[] if devices else [site])
 

@@ -160,6 +160,8 @@ class Preparation:
         training = self._submission or self._preview
         refusal = client.get_refusal(training) if training else ""
         if refusal:
+            if draft.key_file is None:
+                refusal += "; to sign it, add " + ("sign=KEY_FILE" if draft.from_python else "--sign KEY")
             raise CommandError(f"the hub would refuse the training, so no site was asked: {refusal}")
         sites = _matching_sites(client, draft)
         obstacles_by_site = expected_obstacles(draft, sites)
