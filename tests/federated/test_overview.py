@@ -13,6 +13,7 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.input_scaling import STANDARDISED
 from roleml.experiments.short_form.options import STUDY
 from roleml.federated.loading import description_in
 from roleml.federated.overview import as_table, rounds_of
@@ -73,8 +74,8 @@ FEW = "the noise hides a whole client; with fewer than 100 of them, models learn
         ({**SCRIPT, "data": None}, "clients", ["4, with their own data"]),
         ({"batch_size": 5}, LINEAR, ["3 parameters, batches of 5"]),
         ({"script": "own.py"}, LINEAR, ["3 parameters"]),
-        ({"epsilon": 1, "clients": 99}, "note", [TESTS, FEW]),
-        ({"epsilon": 1, "clients": 100}, "note", [TESTS]),
+        ({"epsilon": 1, "clients": 99}, "note", [STANDARDISED, TESTS, FEW]),
+        ({"epsilon": 1, "clients": 100}, "note", [STANDARDISED, TESTS]),
         ({"model": "trees"}, "rounds", ["100, with summed histograms; loss chooses the model"]),
         (
             {"model": "trees", "algorithm": "bagging", "validation": 0},

@@ -157,7 +157,7 @@ class LightningModel(ModuleModel):
     def unwrapped(self) -> nn.Module:
         """Return the trained module, which predicts in the targets' unit, if possible without a wrapper."""
         if self._scale is not None:
-            network = copy_module(self._network).eval()
+            network: nn.Module = copy_module(self._network).eval()
             if absorb_scale(network.get_submodule(self._output_layer), self._scale):
                 return network
         return super().unwrapped()
@@ -189,7 +189,7 @@ class LightningModel(ModuleModel):
                 "training_step combines the shapes (n, 1) and (n,) to (n, n), so it may compare each output "
                 "with the labels of all samples; write labels.reshape(outputs.shape) in it",
             )
-        return watch.has_cross_entropy
+        return bool(watch.has_cross_entropy)
 
     def describe_training(self) -> str:
         """Return a phrase for a run's summary that says which parts of the module train it."""
