@@ -21,6 +21,7 @@ from scipy.special import log_softmax
 from sklearn.linear_model import LinearRegression, LogisticRegression, Ridge
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.shared.errors import option_error
 
 Array = npt.NDArray[Any]
 
@@ -68,7 +69,9 @@ class Consensus:
         """
         self._is_logistic = is_logistic(estimator)
         if not self._is_logistic and not is_least_squares(estimator):
-            raise TypeError("'consensus' needs a LogisticRegression, LinearRegression or Ridge; remove it")
+            raise option_error(
+                "consensus", "needs a LogisticRegression, LinearRegression or Ridge; remove it", TypeError
+            )
         self._clients = clients
         self._corrects = corrects
         self._inputs = inputs or ([0.0], [1.0])
