@@ -58,7 +58,9 @@ def test_a_logistic_regression_reaches_the_fit_on_all_rows(options: Any, classes
     estimator = LogisticRegression(tol=1e-7, max_iter=10_000, **options)
     y = CLASSES % classes
     np.testing.assert_allclose(
-        federate(estimator, y, 100 if "l1_ratio" in options else 50), clone(estimator).fit(X, y).predict_proba(X), atol=0.005
+        federate(estimator, y, 100 if "l1_ratio" in options else 50),
+        clone(estimator).fit(X, y).predict_proba(X),
+        atol=0.005,
     )
 
 
