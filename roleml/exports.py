@@ -27,7 +27,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
     },
     "architectures": {
         ".asynchronous": ["Async"],
-        ".base": ["Architecture", "FEATURES"],
+        ".base": ["Architecture", "FEATURES", "RoundShape"],
         ".coordinator": ["Coordinator"],
         ".gossip": ["Gossip"],
         ".graphs": ["check_graph", "neighbours_in"],

@@ -15,7 +15,7 @@ from roleml.exports import export_lazily
 if TYPE_CHECKING:
     from roleml.core.context import check_name
     from roleml.library.architectures.asynchronous import Async
-    from roleml.library.architectures.base import FEATURES, Architecture
+    from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
     from roleml.library.architectures.coordinator import Coordinator
     from roleml.library.architectures.gossip import Gossip
     from roleml.library.architectures.graphs import check_graph, neighbours_in
@@ -47,6 +47,7 @@ __all__ = [
     "Option",
     "Pooled",
     "Round",
+    "RoundShape",
     "Server",
     "Setup",
     "Turns",

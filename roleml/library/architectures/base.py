@@ -40,6 +40,7 @@ PARTICIPATION_FEATURES = {
 """The options that each `Coordinator` applies by itself, with their features."""
 
 RoundShape = Literal["own", "star", "groups", "neighbours", "turns", "pooled"]
+"""The ways in which a round reaches the clients: see `Architecture.round_shape`."""
 
 
 class Architecture(ABC):
