@@ -8,9 +8,11 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict
@@ -33,6 +35,8 @@ from roleml.hub.at_user.reader_format import common_format
 from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.analytics.labels import labels_in
 from roleml.library.analytics.terms import add_terms
+from roleml.library.recorder.entries import Entry
+from roleml.runs.reading.reader import Reader
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
@@ -48,6 +52,12 @@ SAMPLE = ["tagging_padded_by_batch"]  # the other tests have a segmentation and 
 OPTIONS: dict[str, Any] = {"rounds": 2, "validation": 0, "batch_size": 8, "lr": 0.1, "seed": 3}
 
 
+def write_visits(file: Path, seed: int) -> None:
+    file.parent.mkdir(exist_ok=True)
+    rows = np.random.default_rng(seed).normal(size=(150, 2))
+    file.write_text("dose,ill\n" + "".join(f"{dose:.3f},{dose + noise > 0.5}\n" for dose, noise in rows))
+
+
 @pytest.fixture(scope="module")
 def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     folder = tmp_path_factory.mktemp("sites")
@@ -55,7 +65,10 @@ def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPa
         for name in SITES:
             (folder / f"{name}.task").touch()
             (folder / f"{name}.csv").write_text("age\n" + "".join(f"{age}\n" for age in range(20)))
-            world.configure(name, data={"scans": f"{name}.task", "*": f"{name}.csv"})
+            write_visits(folder / "visits" / f"{name}.csv", seed=SITES.index(name))
+            world.configure(
+                name, data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"}
+            )
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("OMP_NUM_THREADS", "1")
             patch.setattr(sys, "executable", warm_python)
@@ -267,3 +280,52 @@ def test_a_logistic_regression_on_sites_reaches_the_fit_on_all_rows(world: World
         run = federated.train(LogisticRegression(C=0.05), "patients", **options, **at_hub(world))
     right = LogisticRegression(C=0.05).fit(x, y)
     np.testing.assert_allclose(run.model.predict_proba(x), right.predict_proba(x), atol=0.02)
+
+
+#: the labels of the summary lines that may differ between a simulation and real sites, with the reason
+DIFFERENT_LINES = {
+    "result": "sites name the part in each score, and add its interval; the values are compared instead",
+    "data": "only sites choose among their data sets",
+    "cost": "times differ",
+    "slowest": "times differ",
+    "faster": "only a slow simulation gets this advice",
+    "continue": "a submission needs the run's folder, and a simulation only the model's file",
+    "compare": "only a simulation suggests further experiments",
+}
+
+
+def lines_by_label(run: Any) -> dict[str, str]:
+    text = str(run).replace(os.path.relpath(run.folder), "RUN")
+    return dict(re.findall(r"(?m)^(\S.*?)  +(.*)", text))
+
+
+def test_a_training_has_the_same_summary_on_sites(
+    world: World, mine: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = {**OPTIONS, "model": "mlp", "target": "ill", "validation": 0.2, "normalize": False}
+    simulated = federated.train(data=[world.folder / f"visits/{site}.csv" for site in SITES], **options)
+    parsed = Counter[str]()
+    parse = Entry.of_json
+    monkeypatch.setattr(Entry, "of_json", lambda line: (parsed.update([line]), parse(line))[1])
+    real = federated.train(data="visits", **options, **at_hub(world))
+    assert set(parsed.values()) == {1}
+
+    here, there = map(lines_by_label, (simulated, real))
+    assert here.keys() & there.keys() >= {
+        "result",
+        "baseline",
+        "clients",
+        "cost",
+        "report",
+        "model",
+        "predict",
+    }
+    for label in (here.keys() | there.keys()) - DIFFERENT_LINES.keys():
+        assert here.get(label) == there.get(label), label
+    first, second = (Reader(run.folder).read().result for run in (simulated, real))
+    assert first.contributions == second.contributions == dict.fromkeys(SITES, 2)
+    assert (first.chosen_round, first.caveats) == (second.chosen_round, second.caveats)
+    values = [
+        {name: score.value for name, score in each.scores.headline.main.items()} for each in (first, second)
+    ]
+    assert values[0] == pytest.approx(values[1], rel=1e-5)

@@ -93,6 +93,7 @@ class TableServer(Role):
         self._reasons: dict[RoleInstanceID, str] = {}
         #: the clients that could not be reached at their last failure; their absence may be reported later
         self._lost: set[RoleInstanceID] = set()
+        self.__answered: set[RoleInstanceID] = set()
         self._running = threading.Lock()
 
     def rely_on_devices(self, at_least: int, *, waits: bool) -> None:
@@ -141,6 +142,10 @@ class TableServer(Role):
             for client in members:
                 self._failures.pop(client, None)
             return result
+
+    def _missing_clients(self) -> set[RoleInstanceID]:
+        """Return the clients that have not answered the last question."""
+        return set(self.clients.all()) - self.__answered
 
     def total(self, question: str, length: int, /, **details: Any) -> Array:
         """Return the sum of the members' answers to a question. Call this within `completely`."""
@@ -193,6 +198,7 @@ class TableServer(Role):
                     lost.add(answer.client)
         if reasons and not (some and len(values) >= self._needed()):
             raise self._without(reasons, lost)
+        self.__answered = set(values)
         for client, reason in reasons.items():
             self.changes += 1
             self.logger.warning("continuing without %s: %s", client, reason)

@@ -17,6 +17,7 @@ from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches
 from roleml.library.data.sources import Array
 from roleml.library.models.bases import Testable
+from roleml.library.recorder.entries import untested_values
 from roleml.library.scoring.sums import client_terms, scores_from_terms
 from roleml.library.scoring.tally import check_scores
 
@@ -109,5 +110,6 @@ class ScoreCollector(TermServer):
             if client in own_terms:
                 by_client[name] = scores_from_terms(own_terms[client], self._scores)
         result = {f"test_{name}": value for name, value in scores_from_terms(total, self._scores).items()}
-        self.metrics.log(1, **{name: value for name, value in result.items() if isinstance(value, float)})
+        numbers = {name: value for name, value in result.items() if isinstance(value, float)}
+        self.metrics.log(1, **numbers, **untested_values(self._missing_clients()))
         return {**result, "classes": self._classes, "by_client": by_client}

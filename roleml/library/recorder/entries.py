@@ -169,6 +169,11 @@ def leading_role(actors: Mapping[str, Collection[str]], in_rounds: Container[str
     return min(actors, key=lambda role: (len(actors[role]), role not in in_rounds), default="")
 
 
+def untested_values(clients: Collection[RoleInstanceID]) -> dict[str, list[str]]:
+    """Return the value of an entry that names the clients which its scores lack, or `{}` without any."""
+    return {UNTESTED: sorted({client.actor_name for client in clients})} if clients else {}
+
+
 def checked_time(value: Any) -> float:
     """Return a time in seconds since 1970. Raises ValueError for anything that no clock shows."""
     if not isinstance(value, int | float) or not 0 <= value < LAST_TIME:

@@ -21,7 +21,7 @@ from roleml.library.algorithms import saved_state
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
-from roleml.library.recorder.entries import WORST_CLIENTS
+from roleml.library.recorder.entries import WORST_CLIENTS, untested_values
 from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
@@ -356,15 +356,18 @@ class BaseCoordinator(Role):
         """Emit the event `round-completed`, and log the round's metrics."""
         with measuring(messages_only=True):
             self.round_completed.emit(args=this.to_args())
-        self.metrics.log(this.number + 1, **this.to_metrics(), **self.__worst_clients_in(this.measured))
+        self.metrics.log(this.number + 1, **this.to_metrics(), **self.__testers_of(this.measured))
 
-    def __worst_clients_in(self, metrics: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the value for the record that names the client behind each `.worst` of these metrics."""
+    def __testers_of(self, metrics: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the values for the record that name the worst clients of metrics, and the missing ones."""
+        values: dict[str, Any] = {}
         known = self._round_tests.worst_clients
         actors = {name: actor for name, actor in known.items() if f"{name}.worst" in metrics}
-        if not actors:
-            return {}
-        return {WORST_CLIENTS: actors}
+        if actors:
+            values[WORST_CLIENTS] = actors
+        if any(str(name).startswith(CLIENTS) for name in metrics):
+            values |= untested_values(self._round_tests.untested_clients())
+        return values
 
     def _usual_epochs(self) -> float:
         """Return the epochs of a client's training, for answers whose request this role has not seen."""
@@ -484,9 +487,7 @@ class BaseCoordinator(Role):
                 step = progress.rounds_done
             else:
                 step = progress.best.round + 1
-            self.metrics.log(
-                progress.rounds_done, **tested, **self.__worst_clients_in(tested), chosen_step=step
-            )
+            self.metrics.log(progress.rounds_done, **tested, **self.__testers_of(tested), chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:
             with measuring():

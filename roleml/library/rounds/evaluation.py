@@ -50,6 +50,8 @@ class Measuring:
         self.tests: Tests = {}
         #: the actor with the worst value of each metric, when that metric was last measured
         self.worst_clients: dict[str, str] = {}
+        #: the clients whose answers are in the last test at the clients
+        self._testers: set[RoleInstanceID] = set()
         self._passes = Passes()
         #: a client for each digest of a schema
         self._schemas: dict[str, object] = {}
@@ -126,6 +128,7 @@ class Measuring:
                 continue
             for client, reason in total.failed.items():
                 logger.warning("the test of %s is not in the sum: %s", client, reason)
+            self._testers -= held.keys() - set(total.clients)
             tests[part] = dict.fromkeys(map(str, total.clients))
             values = Tally(self.scores).add_terms(total.values).scores()
             for name, (mean, count) in means_of(total.values).items():
@@ -138,11 +141,13 @@ class Measuring:
     ) -> None:
         """Call `take` with each test answer and its data split. Log failures; raise if all failed."""
         arrived = sorted((each for each in answers if not each.lost), key=lambda each: each.client)
+        self._testers = set()
         errors = []
         for answer in arrived:
             try:
                 part = str(named(answer.result()).get("part"))
                 take(answer, part if part in ("validation", "test") else None)
+                self._testers.add(answer.client)
                 self.clients_validate |= part == "validation"
             except (ValueError, RoleInteractionError) as error:
                 logger.warning("%s has not tested the model: %s", answer.client, error)
@@ -171,6 +176,12 @@ class Evaluation(Measuring):
         super().__init__(scores)
         self._aggregation = aggregation
         self._role = aggregation.role
+
+    def untested_clients(self) -> set[RoleInstanceID]:
+        """Return the clients that were offline, late or failing in the last test, if there was one."""
+        if not self._testers:
+            return set()
+        return set(self._aggregation.pool.all()) - self._testers
 
     def read_answers(self, this: Round, progress: Progress) -> None:
         """Check the schemas that the clients of a round have reported, and count their spent privacy."""

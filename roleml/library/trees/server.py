@@ -16,6 +16,7 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.library.analytics.integers import Array, unpack
 from roleml.library.analytics.server import TableServer
+from roleml.library.recorder.entries import untested_values
 from roleml.library.rounds.metrics import mode_of, of_part
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.trees.agreement import agree, check_columns
@@ -123,7 +124,9 @@ class TreeServer(TableServer):
             best = self._choose_trees()
             with measuring():
                 tested = of_part("test", self.completely(partial(self._score, "test", [best.params]))[0])
-            self.metrics.log(done, **tested, chosen_step=best.round + 1)
+            self.metrics.log(
+                done, **tested, **untested_values(self._missing_clients()), chosen_step=best.round + 1
+            )
             return {**of_part("validation", best.metrics), **tested, "round": best.round}
 
     def _choose_trees(self) -> Best:

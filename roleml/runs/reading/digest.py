@@ -12,6 +12,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.library.caveats import CAVEATS, Caveat, merge_caveats, read_caveats
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
+    PARTICIPANTS,
     TOTAL_BYTES,
     TOTAL_SECONDS,
     UNTESTED,
@@ -19,6 +20,7 @@ from roleml.library.recorder.entries import (
     Entry,
 )
 from roleml.library.recorder.progress import Progress, Tracker
+from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.natural_order import natural
 from roleml.runs.pages.charts import Curve
 from roleml.runs.reading.contributions import ContributionCounter
@@ -213,7 +215,10 @@ class Digester:
     def _add_testers(self, entry: Entry) -> None:
         """Record who is behind an entry's scores. The last test counts for the round whose model it has."""
         step = entry.values.get(CHOSEN_STEP, entry.step)
-        if not isinstance(step, int) or not (WORST_CLIENTS in entry.values or UNTESTED in entry.values):
+        is_test = CHOSEN_STEP in entry.values or WORST_CLIENTS in entry.values or UNTESTED in entry.values
+        if not is_test and PARTICIPANTS in entry.values:  # a secure sum hides the worst client
+            is_test = any(name.startswith(CLIENTS) for name in entry.values)
+        if not is_test or not isinstance(step, int):
             return
         worst = self._testers[step].worst if step in self._testers else {}
         missing = entry.values.get(UNTESTED)
