@@ -209,10 +209,10 @@ def _next_step_lines(run: Run) -> Iterator[Line]:
     """Yield the summary lines with a downloaded run's report and model, and how to train it further."""
     folder = os.path.relpath(run.folder)
     yield "report", os.path.join(folder, PAGE)
+    files = list(run.folder.glob("model.*"))
+    yield from (("model", os.path.join(folder, file.name)) for file in files)
     if (run.folder / PREDICTOR).exists():
         model = ", model" if needs_model(description_in(run.folder)) else ""
         yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
-    for file in run.folder.glob("model.*"):
-        yield "model", os.path.join(folder, file.name)
-        if file.suffix != ".json" and not value_at(run.details, OPTIONS, "epsilon"):
-            yield "continue", f"the same call with start_from={folder!r}"
+    if any(file.suffix != ".json" for file in files) and not value_at(run.details, OPTIONS, "epsilon"):
+        yield "continue", f"the same call with start_from={folder!r}"

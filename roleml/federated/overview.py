@@ -9,7 +9,7 @@ import math
 import os
 import shlex
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
@@ -257,17 +257,25 @@ class Overview:
         else:
             text += f", each with {100 * (per_round or 0):g}% of the clients"
         if isinstance(self.plan.epochs, list):
-            text += f" for {describe_schedule(self.plan.epochs)} epochs"
+            text += (
+                f" for {describe_schedule(self.plan.epochs)} epochs{self._listed_rounds(self.plan.epochs)}"
+            )
         elif not options.script:
             text += f" for {counted(options.epochs, 'epoch')}"
         if self.plan.rates:
-            text += f"; lr from {describe_schedule(self.plan.rates)}"
+            text += f"; lr from {describe_schedule(self.plan.rates)}{self._listed_rounds(self.plan.rates)}"
         for name in ("merger", "enough", "at_least", "deadline_s", "max_seconds"):
             if getattr(options, name) is not None:
                 text += f"; {name} {format_setting(getattr(options, name))}"
         if self._method.metric:
             text += f"; {self._method.metric} chooses the model"
         return text
+
+    def _listed_rounds(self, schedule: Sized) -> str:
+        """Return " in the first 1,000 rounds" if the values of a long schedule are only listed for these."""
+        if len(schedule) < self.plan.options.rounds:
+            return f" in the first {len(schedule):,} rounds"
+        return ""
 
     def _inferred_argument_notes(self) -> Iterator[Line]:
         """Yield a note on the constructor arguments that RoleML filled in, like `num_classes`."""

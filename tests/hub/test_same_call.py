@@ -303,7 +303,9 @@ def test_a_training_has_the_same_summary_on_sites(
     world: World, mine: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = {**OPTIONS, "model": "mlp", "target": "ill", "validation": 0.2, "normalize": False}
-    simulated = federated.train(data=[world.folder / f"visits/{site}.csv" for site in SITES], **options)
+    simulated = federated.train(
+        data=[world.folder / f"visits/{site}.csv" for site in sorted(SITES)], **options
+    )
     parsed = Counter[str]()
     parse = Entry.of_json
     monkeypatch.setattr(Entry, "of_json", lambda line: (parsed.update([line]), parse(line))[1])
@@ -320,8 +322,8 @@ def test_a_training_has_the_same_summary_on_sites(
         "model",
         "predict",
     }
-    for label in (here.keys() | there.keys()) - DIFFERENT_LINES.keys():
-        assert here.get(label) == there.get(label), label
+    common = [[line for line in lines.items() if line[0] not in DIFFERENT_LINES] for lines in (here, there)]
+    assert common[0] == common[1]
     first, second = (Reader(run.folder).read().result for run in (simulated, real))
     assert first.contributions == second.contributions == dict.fromkeys(SITES, 2)
     assert (first.chosen_round, first.caveats) == (second.chosen_round, second.caveats)

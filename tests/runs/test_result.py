@@ -70,8 +70,8 @@ def test_the_result_has_the_numbers_of_the_released_keys():
 
 @pytest.mark.extra
 @pytest.mark.parametrize("options", [{}, {"updates": "secure-sum"}, {"architecture": "gossip"}], ids=str)
-def test_a_client_that_misses_every_deadline_is_named_everywhere(options):
-    devices = {"west": {"latency_ms": 100_000}}
+def test_a_client_that_never_answers_is_named_everywhere(options):
+    devices = {"west": {"latency_ms": 1000, "online": [[0, 0.5]]}}
     run = train(devices=devices, clock="virtual", deadline_s=10, **options)
     caveat = Caveat(CaveatKind.SITES_NOT_TESTED, sites=("west",))
     assert result_in(run).contributions == {"north": 2, "south": 2, "west": 0}
@@ -79,6 +79,13 @@ def test_a_client_that_misses_every_deadline_is_named_everywhere(options):
     for shown in (str(run), unescape((run.folder / "report.html").read_text()), unescape(run._repr_html_())):
         assert (shown.count(str(caveat)), shown.count("no update from west")) == (1, 1)
     assert compare([read_run(run.folder)]).warnings == [f"in {run.folder.name}, {caveat}"]
+
+
+@pytest.mark.extra
+def test_the_scores_of_trees_name_a_client_that_has_left():
+    devices = {"west": {"latency_ms": 1000, "running": [[0, 0.5]]}}
+    run = train("trees", devices=devices, clock="virtual")
+    assert run.caveats == [Caveat(CaveatKind.SITES_NOT_TESTED, sites=("west",))]
 
 
 @pytest.mark.parametrize("model", ["mlp", "trees"])

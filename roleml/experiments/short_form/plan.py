@@ -17,6 +17,7 @@ from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
 from roleml.experiments.short_form.schedules import epochs_by_round, is_schedule, rates_by_round
 from roleml.experiments.short_form.start_from import EarlierModel
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.helpers import Template
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
@@ -257,10 +258,7 @@ class Plan:
         if self.earlier is not None:
             warnings = [*unfinished, *self.earlier.warnings, *self.earlier.unit_warnings(self.data)]
             if self.has("test") and self.changes_test:
-                warnings.append(
-                    "these data or their parts differ from those of 'start_from', so its model may have been "
-                    "trained on the test part; for an honest score, use a 'test' that no run has trained on"
-                )
+                warnings.append(str(Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)))
             return warnings
         unchecked = "its columns, classes and scales are not checked"
         if unfinished:

@@ -234,7 +234,7 @@ class Reader:
                     outcome["result"] = unit.converted_result(outcome["result"])
             if self._keeps_entries:
                 entries = list(entries)
-                self._entries = sorted([*self._entries, *entries], key=lambda entry: entry.time)
+                self._entries.extend(entries)
             digest = self._digester.add(entries)
             if needs_times:
                 self._lines.extend(self._logs.new())
@@ -244,7 +244,7 @@ class Reader:
             times = times or [description.time if description else 0.0]
             return Run(
                 folder,
-                self._entries,
+                sorted(self._entries, key=lambda entry: entry.time),
                 actors_file.get("actors", {}),
                 min(times),
                 max(times),

@@ -43,7 +43,8 @@ BASES = (
 class Score:
     """A number with its 95% interval and its spread over the clients, as far as these are known."""
 
-    value: float
+    #: an integer is a count, such as `samples`
+    value: int | float
     interval: Interval | None = None
     #: the number of clients that have measured it
     clients: float | None = None
