@@ -21,6 +21,7 @@ from roleml.federated.training import experiment_of
 from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.architectures import Architecture, Server
 from roleml.runs.folder import PREDICTOR
+from roleml.runs.reading.scores import Score
 from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 
@@ -143,25 +144,22 @@ def test_a_metric_that_nobody_will_measure_is_refused(options: Any, error: str) 
 
 
 def test_the_result_is_that_of_the_most_independent_part() -> None:
-    summary = overview().summary
-    result = {
-        "test_a": 0.1,
-        "clients.test_a": 0.2,
-        "val_a": 0.3,
-        "clients.val_a": 0.4,
-        "a": 0.5,
-        "clients.a": 0.6,
+    expected = {
+        "test_a": ("test", "server", "the test part"),
+        "clients.test_a": ("test", "clients", "the clients' test parts"),
+        "val_a": ("validation", "server", "the validation part"),
+        "clients.val_a": ("validation", "clients", "the clients' validation parts"),
+        "a": (None, "server", "the test part"),
+        "clients.a": (None, "clients", "the clients' test parts"),
     }
-    for where in (
-        "0.100 on the test part",
-        "0.200 on the clients' test parts",
-        "0.300 on the validation part",
-        "0.400 on the clients' validation parts",
-        "0.500 on the test part",
-        "0.600 on the clients' test parts",
-    ):
-        assert lines(summary(outcome(result)), "result") == [f"a {where}, with the last model"]
-        del result[next(iter(result))]
+    summary = overview().summary
+    result = {name: number / 10 for number, name in enumerate(expected, 1)}
+    for name, (part, place, where) in expected.items():
+        finished = outcome(dict(result))
+        scores = finished.stored.result.scores
+        value = result.pop(name)
+        assert (scores.basis, scores.headline.main) == ((part, place), {"a": Score(value)})
+        assert lines(summary(finished), "result") == [f"a {value:.3f} on {where}, with the last model"]
     assert lines(summary(outcome()), "result") == ["not tested, with the last model"]
 
 
