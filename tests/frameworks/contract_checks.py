@@ -85,6 +85,7 @@ KINDS = {
     "scikit-learn, sgd": Kind(partial(linear_model.SGDClassifier, "log_loss", alpha=0.1), two_classes),
     "scikit-learn, perceptron": Kind(partial(neural_network.MLPClassifier, [8], learning_rate_init=0.02)),
     "scikit-learn, numbers": Kind(linear_model.SGDRegressor, numbers),
+    "scikit-learn, ridge": Kind(linear_model.Ridge, numbers),
     "torch": Kind(torch_module, options={"optimizer": "adam", "lr": 0.02}),
     "torch, one-hot": Kind(torch_module, one_hot, {"loss": nn.CrossEntropyLoss()}),
     "torch, numbers": Kind(partial(torch_module, 1), numbers),

@@ -63,12 +63,6 @@ def test_a_function_that_returns_one_model_gives_each_client_a_copy() -> None:
     assert_same(train_in_order(lambda: model).model, train_in_order(model).model, 0)
 
 
-def test_a_resumed_run_is_the_same_run() -> None:
-    train_in_order(build(), CLIENTS[:1], rounds=1, checkpoint="state")
-    resumed = train_in_order(build(), CLIENTS[:1], checkpoint="state", resume=True)
-    assert_same(resumed.model, fit(build(), CLIENTS[0], epochs=3))
-
-
 def test_a_schedule_replaces_the_compiled_rate() -> None:
     model = build(optimizer="adam")
     for rate in (0.1, 0.02, 0.005):

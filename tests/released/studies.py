@@ -107,6 +107,24 @@ def months():
     return {"model": "mlp", "data": visits(), "target": "ill"}
 
 
+def held_out_client():
+    Path("clinics").mkdir(exist_ok=True)
+    for number, name in enumerate(("north", "test", "west")):
+        rows = [(n % 47 + number, "yes" if n % 47 > 20 else "no") for n in range(60)]
+        write_table(f"clinics/{name}.csv", "age,ill", rows)
+    return {"model": "mlp", "data": "clinics", "test": "clinics/test.csv", "clients": None}
+
+
+def held_out_client_of_three():
+    return {**held_out_client(), "clients": 3}
+
+
+def held_out_client_of_two():
+    study = held_out_client()
+    Path("clinics/west.csv").unlink()
+    return study
+
+
 def months_with_module():
     return {**months(), "model": "torch.nn.Linear"}
 

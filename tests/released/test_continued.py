@@ -22,9 +22,11 @@ pytestmark = pytest.mark.usefixtures("warm_starts")
 CONTINUED = {
     "5c1518a": """regression regression_at_clients months months_with_module index_of_pandas random_subset
         random_subset_and_default_clients subset_with_generator shuffled_and_collated frozen_layer forecaster
-        one_hot_labels skewed_clients""".split(),
+        one_hot_labels skewed_clients held_out_client""".split(),
     "a1609ed9": """regression_in_gossip regression_in_hierarchy months unseeded_subset weighted_sampler
-        frozen_layer forecaster one_hot_labels skewed_masks own_architecture""".split(),
+        frozen_layer forecaster one_hot_labels skewed_masks own_architecture
+        held_out_client held_out_client_of_three""".split(),
+    "8cd27e4": ["held_out_client", "held_out_client_of_two"],
 }
 REFUSED = {"unseeded_subset": "the program sets no seed", "weighted_sampler": "with repetitions"}
 OTHERS = {
@@ -42,7 +44,7 @@ def outcomes_of(package_of, tmp_path_factory):
         if version not in known:
             folder = tmp_path_factory.mktemp(version)
             shutil.copy(studies.__file__, folder)
-            names = CONTINUED[version] + OTHERS[version]
+            names = CONTINUED[version] + OTHERS.get(version, [])
             found = []
             for step, package in (("begin", version), ("continue", None)):
                 code, output = run_program(folder, "studies", step, *names, PYTHONPATH=package_of(package))

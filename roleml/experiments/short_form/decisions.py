@@ -164,6 +164,7 @@ class Decisions:
         """
         if STORED_DECISIONS in reading:  # a compiled short form has them already
             return dict(reading)
+        reading = self.with_original_files(reading)
         if self.has_first_guesses:
             needed = self._reconstruct_old_guesses(reading, passes_before, is_of_script=is_of_script)
         else:
@@ -174,6 +175,16 @@ class Decisions:
             seeded = _with_decisions({"seed": self.seed, **reading}, needed)
             needed = {**needed, **decisions_of_refused_division(seeded)}
         return _with_decisions(reading, needed)
+
+    def with_original_files(self, reading: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the options with which a resumed run trains on the files that it began with."""
+        if self.seed is None:
+            return dict(reading)
+        from roleml.library.data.compat import decisions_of_held_out_files  # needs NumPy
+
+        return _with_decisions(
+            reading, decisions_of_held_out_files({"seed": self.seed, **reading}, self.checksum)
+        )
 
     def _reconstruct_old_guesses(
         self, read_options: Mapping[str, Any], passes_before: int | None, *, is_of_script: bool
@@ -285,8 +296,10 @@ def _with_decisions(read_options: Mapping[str, Any], decisions: Mapping[str, Any
     """Return the options for reading data, plus a stored schema and split (`decisions`) if there are any."""
     if not decisions:
         return dict(read_options)
-    from roleml.library.data.decisions import decisions_as_text  # needs NumPy
+    from roleml.library.data.decisions import decisions_as_text, decisions_from_text  # needs NumPy
 
+    if STORED_DECISIONS in read_options:
+        decisions = {**decisions_from_text(read_options[STORED_DECISIONS]), **decisions}
     return {**read_options, STORED_DECISIONS: decisions_as_text(decisions)}
 
 

@@ -252,7 +252,13 @@ def _restore_or_guess_data_options(plan: Plan, decisions: Decisions, *, tries: b
         continued = plan.continuing(decisions)
         if continued is not plan:
             return continued
-    guessed = adapt_data_to_model(plan) if tries else plan
+    try:
+        guessed = adapt_data_to_model(plan) if tries else plan
+    except ValueError:  # today's rules may refuse the data with which a resumed run began
+        continued = plan.continuing(decisions)
+        if continued is plan:
+            raise
+        return adapt_data_to_model(continued)
     if decisions.assumed is None:
         return guessed.continuing(decisions)
     return guessed

@@ -226,7 +226,7 @@ class Plan:
         if "clients" not in options and isinstance(self.options.sizes, list):
             options["clients"] = len(self.options.sizes)
         undivided = {key: value for key, value in options.items() if key not in DIVISION[1:]}
-        if "clients" not in options and not self._read(undivided).clients:
+        if "clients" not in options and not self._read(self.decisions.with_original_files(undivided)).clients:
             options["clients"] = 1 if self.options.test_only else CLIENTS
         if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
             del options["size"]

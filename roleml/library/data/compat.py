@@ -7,6 +7,7 @@ That version stored no decisions. This module finds them again where later versi
 - A loader that selects or collates its samples was read once, and its samples were divided in that order.
 
 That version and a1609ed9 also divided samples by labels that do not tell them apart, which is refused today.
+Up to 8cd27e4, a client's file stayed a client if `test` or `validation` named it too.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import numpy as np
@@ -22,9 +23,12 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
+from roleml.library.data.decisions import decisions_as_text
 from roleml.library.data.divisions import error_of_division
+from roleml.library.data.held_out_clients import held_out_paths
+from roleml.library.data.options import STORED_DECISIONS
 from roleml.library.data.parts import Parts
-from roleml.library.data.sources import Array
+from roleml.library.data.sources import Array, Piece
 from roleml.library.data.strings import key_of
 from roleml.library.data.tables.source import TableSource, is_pandas_index
 from roleml.shared.named import with_objects
@@ -85,6 +89,34 @@ def decisions_of_first_guesses(
     if np.array_equal(order, np.arange(len(data.source.parts))):
         return {}
     return {"parts": _parts_in_order(data, order).to_dict()}
+
+
+def decisions_of_held_out_files(reading: Mapping[str, Any], checksum: str | None) -> dict[str, Any]:
+    """Return `trains_on_held_out` for a run that began with its held-out files among the clients, or `{}`.
+
+    `checksum` is that of the run's samples, or None if its release stored none.
+    """
+    if not held_out_paths([Piece(reading.get(part), part=part) for part in ("validation", "test")]):
+        return {}
+    today = None
+    with suppress(ValueError):  # the other files may be too few for the run's clients
+        today = read_configured(reading)
+    if today is not None and today.checksum == checksum:
+        return {}
+    decisions = {"trains_on_held_out": True}
+    try:
+        earlier = read_configured({**reading, STORED_DECISIONS: decisions_as_text(decisions)})
+    except ValueError:  # so the files are not the reason
+        return {}
+    has_same_files = today is not None and len(today.source.parts) == len(earlier.source.parts)
+    if has_same_files or checksum not in (None, earlier.checksum):
+        return {}
+    warn_once(
+        logger,
+        "this run began with the files of 'test' or 'validation' among its training data, and continues so. "
+        "Its scores are too good; a new run takes these files out",
+    )
+    return decisions
 
 
 def decisions_of_refused_division(reading: Mapping[str, Any]) -> dict[str, Any]:

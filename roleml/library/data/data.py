@@ -547,15 +547,13 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
             read_key.append(options.clients)
         sources = [source, options.test, options.validation]
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
+        trains_on_held_out = decisions.get("trains_on_held_out", False)
+        load = partial(open_source, source, options, trains_on_held_out=trains_on_held_out)
         samples = _source_cache.get(
-            sources, read_key, lambda: open_source(source, options), anew=anew, known_as=known_as
+            sources, [*read_key, trains_on_held_out], load, anew=anew, known_as=known_as
         )
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
-        if parts is not None and Parts.last_index_in(parts) >= len(samples.parts):
-            # earlier releases kept the files of `test` among the clients, too
-            open_all = partial(open_source, source, options, trains_on_held_out=True)
-            samples = _source_cache.get(sources, [*read_key, "all"], open_all, known_as=known_as)
         data = _data_cache.get(
             samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
         )

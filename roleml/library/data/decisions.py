@@ -4,6 +4,7 @@ The decisions are a mapping in the types of JSON. Each of its keys is optional:
 
 - `schema`: the task, the classes, and the types and scales of the columns. See `Schema.to_dict`.
 - `parts`: the samples of each part and of each client. See `Parts.to_dict`.
+- `trains_on_held_out`: true if the files of `test` and `validation` also stay among the training data.
 
 `read` takes them as one text under the name `STORED_DECISIONS`. Users never write that argument.
 """

@@ -151,11 +151,6 @@ class Parts:
         return {"clients": self.clients, "natural": self.natural, "held_out": self.held_out, **samples}
 
     @staticmethod
-    def last_index_in(stored: Mapping[str, Any]) -> int:
-        """Return the highest sample index in a result of `to_dict`."""
-        return max(int(indices_from_text(stored[part]["all"]).max(initial=0)) for part in PARTS)
-
-    @staticmethod
     def of(stored: Mapping[str, Any], usable: Array) -> Parts:
         """Restore the assignment of samples to splits and clients from a result of `to_dict`.
 
