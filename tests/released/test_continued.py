@@ -203,3 +203,17 @@ class TestSweeps:
         _, runs = sweep("model: mlp, data: visits.csv, target: ill, metric: loss")
         first, second = (json.loads((each.run.folder / "predictor.json").read_text()) for each in runs)
         assert first["schema"]["shape"] == second["schema"]["shape"] == [1 + 4]  # the age, and four months
+
+
+def test_further_runs_of_a_sweep_train_by_the_rule_of_its_complete_ones(package_of, tmp_path):
+    section = (
+        "model: sklearn.linear_model.LogisticRegression, data: digits, alpha: 0.1, clients: 3, rounds: 2"
+    )
+    (tmp_path / "study.yaml").write_text(f"federated: {{{section}}}")
+    for package, without_effect in (("8cd27e4", "patience=5"), (None, "patience=5,6")):
+        arguments = ("sweep", "study.yaml", "--seeds", "1", "--jobs", "1", "--set", without_effect)
+        code, output = run_program(tmp_path, "roleml", *arguments, PYTHONPATH=package_of(package))
+        assert code == 0, output
+    assert "--again repeats them" in output
+    first, second = (read_run(each.parent).run.result for each in tmp_path.rglob("*seed=0/run.json"))
+    assert first["test_loss"] == pytest.approx(second["test_loss"])

@@ -241,7 +241,12 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.runs.user_code import changed_modules
     from roleml.simulation.command_line import read_experiment
     from roleml.simulation.sweep.base_run import experiment_of_run
-    from roleml.simulation.sweep.plan import number_of_runs, planned, with_guesses_of_earlier_runs
+    from roleml.simulation.sweep.plan import (
+        number_of_runs,
+        planned,
+        with_guesses_of_earlier_runs,
+        with_rules_of_earlier_runs,
+    )
     from roleml.simulation.virtual.caller import require_clock
 
     is_run = Path(options.config).is_dir()
@@ -274,6 +279,13 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         runs = planned(experiment, chosen, seeds, folder, options.trials)
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
+    comparable = runs if arguments.again else with_rules_of_earlier_runs(runs)
+    if comparable != runs:
+        say(
+            "warning: all runs train as in the earlier version of RoleML that began this sweep; "
+            "--again repeats them as this version trains"
+        )
+        runs = comparable
     if any(each.is_virtual for each in runs):
         require_clock(experiment, chosen_broker(None, ""))  # once, instead of in each run
     changed: set[str] = set()

@@ -37,7 +37,7 @@ DECISIONS = "decisions.json"
 FORMAT = 1
 
 #: the arguments of a model that choose a rule. A run that has begun without one continues without it.
-_RULE_ARGUMENTS = ("one_class", "adapted", "consensus")
+RULE_ARGUMENTS = ("one_class", "adapted", "consensus")
 #: the arguments of a model that are guesses
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest
@@ -269,7 +269,7 @@ def _guessed_model_arguments(description: Description) -> dict[str, Any]:
         return {}
     arguments = description.model.element.get("constructor_args") or {}
     guessed = {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
-    guessed |= {name: plain(arguments[name]) for name in _RULE_ARGUMENTS if name in arguments}
+    guessed |= {name: plain(arguments[name]) for name in RULE_ARGUMENTS if name in arguments}
     wrapper = description.model.element.get("class")
     if wrapper in (LIGHTNING, KERAS):
         guessed |= {"framework": wrapper, "max_epochs": arguments.get("max_epochs")}

@@ -6,13 +6,13 @@ import hashlib
 import itertools
 import math
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.short_form.decisions import Decisions
+from roleml.experiments.short_form.decisions import RULE_ARGUMENTS, Decisions
 from roleml.experiments.short_form.recorded_options import are_same_options, short_options
 from roleml.experiments.validation import require_valid
 from roleml.runs.compare.differences import (
@@ -29,7 +29,7 @@ from roleml.runs.lock import locked
 from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.resuming import keys_of_one_version
 from roleml.runs.run import Run, set_aside
-from roleml.runs.settings import SettingError, replaced, settings
+from roleml.runs.settings import Setting, SettingError, replaced, settings
 from roleml.shared.limits import check_limit
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
@@ -138,6 +138,48 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
         if is_in_sweep and has_first_guesses(Run.read(own).settings):
             return experiment.with_decisions(Decisions.of_first_sweep())
     return experiment
+
+
+def with_rules_of_earlier_runs(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
+    """Return the runs without those rules of training that the release which began their sweep lacked.
+
+    A difference between two runs then comes from their settings, and not from their versions.
+    """
+    lacking: set[tuple[str, str]] = set()
+    for each in runs:
+        rules = _rules_in(each.config) if each.done else set()
+        if rules and are_same_options(Run.read(each.folder).details.get(OPTIONS), each.options):
+            with reading(each.folder / CONFIG):
+                lacking |= rules - _rules_in(load_yaml(each.folder / CONFIG))
+    if not lacking:
+        return list(runs)
+    return [replace(each, config=_without_rules(each.config, lacking)) for each in runs]
+
+
+def _wrapped_models(config: Mapping[str, Any]) -> Iterator[tuple[str, Setting]]:
+    """Yield the name of each user's model in a configuration, and the arguments of its wrapper."""
+    for each in settings(config):
+        if each.names[-2:] == ("model", "constructor_args") and isinstance(each.value, Mapping):
+            name = each.value.get("estimator") or each.value.get("module")
+            if name:
+                yield str(name), each
+
+
+def _rules_in(config: Mapping[str, Any]) -> set[tuple[str, str]]:
+    """Return `(model, argument)` for each argument that chooses how a model of a configuration trains."""
+    return {
+        (model, name)
+        for model, arguments in _wrapped_models(config)
+        for name in arguments.value.keys() & {*RULE_ARGUMENTS, "scale"}
+    }
+
+
+def _without_rules(config: Mapping[str, Any], rules: set[tuple[str, str]]) -> Mapping[str, Any]:
+    """Return a copy of a configuration without these results of `_rules_in`."""
+    for model, arguments in _wrapped_models(config):
+        kept = {name: value for name, value in arguments.value.items() if (model, name) not in rules}
+        config = replaced(config, arguments.path, kept)
+    return config
 
 
 def incomparable(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
