@@ -11,10 +11,14 @@ from sklearn.linear_model import LinearRegression, LogisticRegression, Ridge
 from sklearn.metrics import log_loss
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
+from sklearn.utils.class_weight import compute_class_weight
 
 from roleml import federated
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.needed_features import needed_features
+from roleml.runs.folder import CONFIG
+from roleml.runs.settings import settings
+from roleml.shared.yaml_files import load_yaml
 
 
 def patients(count: int, seed: int) -> tuple[Any, Any]:
@@ -110,3 +114,25 @@ def test_the_pooled_baseline_has_the_fit_of_scikit_learn() -> None:
     assert f"{right:.3f}" == next(
         line.split()[-1] for line in str(run).splitlines() if line.split()[0] == "mean"
     )
+
+
+def test_the_clients_of_a_private_run_get_no_exact_statistics_of_the_others() -> None:
+    runs = (train(LogisticRegression(), [*SIMILAR, last], rounds=1, epsilon=8) for last in SKEWED[2:])
+    first, second = (
+        [each.value for each in settings(load_yaml(run.folder / CONFIG)) if each.names[-1] == "consensus"]
+        for run in runs
+    )
+    assert first
+    assert first == second
+
+
+def test_rare_pixels_do_not_crowd_the_others_out_of_small_updates() -> None:
+    run = federated.train(LogisticRegression(), "digits", clients=6, rounds=6, updates="top-k", quiet=True)
+    assert run.result["test_accuracy"] > 0.7
+
+
+@pytest.mark.parametrize(("sites", "warns"), [(SKEWED, True), (SIMILAR, False)])
+def test_balanced_weights_of_clients_that_differ_get_a_warning(sites: Any, warns: bool, caplog: Any) -> None:
+    train(LogisticRegression(class_weight="balanced"), sites, rounds=1)
+    healthy, ill = compute_class_weight("balanced", classes=np.arange(2), y=pooled(sites)[1])
+    assert (f"class_weight={{0: {healthy:.3g}, 1: {ill:.3g}}}" in caplog.text) == warns

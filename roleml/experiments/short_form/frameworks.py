@@ -141,6 +141,10 @@ def framework_warnings(plan: Plan, model: Any, data: Data | None) -> Iterator[st
     """
     if isinstance(model, KerasModel) and data is not None:
         yield from _rescaling_warnings(data, model)
+    if is_instance_by_name(model, "roleml.library.models.estimators", "EstimatorModel"):
+        from roleml.experiments.short_form.linear_models import class_weight_warnings  # needs scikit-learn
+
+        yield from class_weight_warnings(plan, model.estimator)
     if plan.options.script or not is_instance_by_name(
         model, "roleml.library.models.torch.wrapped", "ModuleModel"
     ):

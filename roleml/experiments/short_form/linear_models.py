@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
@@ -13,10 +13,16 @@ from roleml.experiments.short_form.architecture import architecture_of, used_fea
 from roleml.experiments.short_form.input_scaling import measure_inputs, standardised_columns
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.architectures import ClientNames, Hierarchy, Local, Pooled, Server
+from roleml.library.models.arrays import as_labels
 from roleml.library.models.consensus import is_least_squares, is_logistic
 
 #: the features of a run with which the next model is still the mean of the clients' answers
 _KEEPING_THE_MEAN = frozenset({"secure-sum", "rounding", "wait-for-lost"})
+#: The features that blur updates in the unit of the weights. The pull must then have that unit too, and stay
+#: weak enough to undo their errors. Besides, a run with noise must not depend on exact means of the rows.
+_BLURRING = frozenset({"noise", "selection"})
+#: Clients differ if a class has this many times the share at one of them that it has at another.
+_UNEQUAL_SHARES = 2
 
 
 def consensus_argument(plan: Plan, estimator: Any, steps: Callable[[Any], Any] | None) -> dict[str, Any]:
@@ -32,14 +38,33 @@ def consensus_argument(plan: Plan, estimator: Any, steps: Callable[[Any], Any] |
         return {}
     if trains_alone:
         return {"consensus": {"clients": 1}}
-    consensus = {
-        "clients": _count_clients(plan),
-        "corrects": _takes_mean_of_all(plan),
-        "inputs": _input_scale(plan, steps),
-        "rows": plan.schema.samples,
-    }
+    consensus: dict[str, Any] = {"clients": _count_clients(plan), "corrects": _takes_mean_of_all(plan)}
+    if _BLURRING.isdisjoint(dict(used_features(plan))):
+        consensus |= {"inputs": _input_scale(plan, steps), "rows": plan.schema.samples}
+    else:
+        consensus["grows"] = False
     stored = plan.decisions.model_arguments.get("consensus", {})
     return {"consensus": consensus | stored}
+
+
+def class_weight_warnings(plan: Plan, estimator: Any) -> Iterator[str]:
+    """Yield a warning if `class_weight="balanced"` may weigh the classes unlike the fit on all rows."""
+    is_balanced = is_logistic(estimator) and estimator.class_weight == "balanced"
+    if not is_balanced or isinstance(architecture_of(plan), Local | Pooled):
+        return
+    text = "class_weight='balanced' counts only each client's own rows; to weigh the classes as in all rows"
+    data = plan.data
+    if data is None:
+        yield f"{text}, pass a dict"
+        return
+    labels = (data.targets.y[data.parts.indices("train", client)] for client in range(plan.clients))
+    counts = np.array([np.bincount(y.ravel(), minlength=plan.schema.outputs) for y in labels if len(y)])
+    shares = counts / counts.sum(axis=1, keepdims=True)
+    if (shares.max(axis=0) > _UNEQUAL_SHARES * shares.min(axis=0)).any():
+        totals = counts.sum(axis=0)
+        weights = zip(as_labels(plan.schema.classes).tolist(), totals.mean() / totals.clip(1), strict=True)
+        entries = ", ".join(f"{label!r}: {weight:.3g}" for label, weight in weights)
+        yield f"{text}, write class_weight={{{entries}}}"
 
 
 def _count_clients(plan: Plan) -> int | str:

@@ -58,6 +58,7 @@ class Consensus:
         corrects: bool = False,
         inputs: Sequence[Sequence[float]] | None = None,
         rows: int = 0,
+        grows: bool = True,
     ) -> None:
         """Prepare the training. All clients need the same arguments. Raises TypeError for other estimators.
 
@@ -66,6 +67,7 @@ class Consensus:
             corrects: True if each round takes the mean of all clients. Only then do corrections cancel out.
             inputs: estimates of the inputs' means and deviations over all clients.
             rows: an estimate of the number of all rows, or 0. Estimates only affect the speed.
+            grows: False if the pull must stay constant even without corrections.
         """
         self._is_logistic = is_logistic(estimator)
         if not self._is_logistic and not is_least_squares(estimator):
@@ -74,6 +76,7 @@ class Consensus:
             )
         self._clients = clients
         self._corrects = corrects
+        self._grows = grows and not corrects
         self._inputs = inputs or ([0.0], [1.0])
         self._rows = rows
         self._pull = _LOGISTIC_PULL if self._is_logistic else _SQUARES_PULL
@@ -112,7 +115,7 @@ class Consensus:
         # 2. The weighted mean of the clients' corrections is zero.
         correction = np.zeros_like(common)
         pull = self._pull
-        if not self._corrects:
+        if self._grows:
             pull *= min(1 + self._turns / 2, _MOST_GROWTH)
         elif self._last_answer is not None:
             correction = self._last_answer - common
@@ -192,9 +195,8 @@ class _LocalProblem:
             logs = log_softmax(logits, axis=1)
             errors = shares * (np.exp(logs) - one_hot)
             distance = weights - self.centre
-            value = (self.l2 * weights**2 + self.pull * distance**2).sum() / 2 - (shares * logs)[
-                one_hot
-            ].sum()
+            penalty = (self.l2 * weights**2 + self.pull * distance**2).sum() / 2
+            value = penalty - (shares * logs)[one_hot].sum()
             gradient = self.design.T @ errors[:, -outputs:] + self.l2 * weights + self.pull * distance
             return value, gradient.ravel()
 
