@@ -13,6 +13,7 @@ from roleml.library.caveats import CAVEATS, Caveat, merge_caveats, read_caveats
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
     PARTICIPANTS,
+    STEPS,
     TOTAL_BYTES,
     TOTAL_SECONDS,
     UNTESTED,
@@ -33,6 +34,8 @@ MOST_BARS = 3000
 LATE_S = 0.25
 #: The number of rounds by which the entries of a participant may be behind in the file.
 _MOST_BEHIND = 100
+#: An entry with one of these values tells of the run as a whole.
+_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS))
 
 
 class Span(NamedTuple):
@@ -188,6 +191,8 @@ class Digester:
         self._began = min(self._began, entry.time - seconds)
         self._ended = max(self._ended, entry.time)
         self._curves.add(entry)
+        if self._exact and _OF_COORDINATORS.isdisjoint(entry.values):
+            return  # most entries are the clients', of which a comparison needs only the curves
         self._add_testers(entry)
         if CHOSEN_STEP in entry.values:
             self._tested = entry

@@ -188,7 +188,7 @@ class Reader:
 
         Args:
             keeps_entries: keep all entries of the record in memory, and not only their digest.
-            for_comparison: keep each step of the curves, and skip the large files that only a report needs.
+            for_comparison: keep each step of the curves, and skip the logs, the account and the timeline.
         """
         self._keeps_entries = keeps_entries
         self._for_comparison = for_comparison
