@@ -46,6 +46,16 @@ class Model:
         return {"loss": float(np.mean([((x @ self.state["weights"] - y) ** 2).mean() for x, y in data]))}
 
 
+class FourMethods:
+    """The same model without `state_dict`."""
+
+    __init__ = Model.__init__
+    get_params = Model.get_params
+    set_params = Model.set_params
+    train = Model.train
+    test = Model.test
+
+
 class Trainer(EpochTrainer):
     """Blocks in its third round while the file ``gate`` exists, and ignores all requests to stop."""
 

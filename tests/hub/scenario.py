@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Protocol
 
 import pytest
+import yaml
 
 from roleml.library.recorder.entries import RECORD, read_record
 from roleml.library.recorder.record import gaps_of
 from roleml.runs.run import Run
-from tests.hub.world import World, alone, at_gate, study, weights_in
+from tests.hub.world import World, alone, at_gate, study, weights_in, write
 
 DEVICES = [f"lab{number}" for number in range(10)]
 #: the devices that lose their connection
@@ -31,6 +33,15 @@ def _with_queues(queues: list[str]) -> list[str]:
     return [found[1] for each in queues if (found := re.match(r"q\.(hub|lab\d)\.@[0-9a-f]{8}\.", each))]
 
 
+def _with_four_methods(file: Path) -> Path:
+    """Give a study's server a model without `state_dict`, whose weights no answer can replace."""
+    config = yaml.safe_load(file.read_text(encoding="utf-8"))
+    coordinator = config["roles"]["server"]["coordinator"]
+    coordinator["impl"]["model"]["class"] = "application.FourMethods"
+    coordinator["options"]["updates"] = ["delta"]
+    return write(file, config)
+
+
 def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iterator[str]:
     """Yield each step when it is done. Raises AssertionError unless the runs end as they do alone.
 
@@ -39,7 +50,7 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     folder = world.folder
     stopped = study(folder, "stopped", 3, devices="lab[0-2]")
     killed = study(folder, "killed", 2, lr=0.02, devices="lab[34]")
-    cut = study(folder, "cut", 2, lr=0.04, devices="lab[56]")
+    cut = _with_four_methods(study(folder, "cut", 2, lr=0.04, devices="lab[56]"))
     forgot = study(folder, "forgot", 3, devices="lab[7-9]")
     queued = study(folder, "queued", 4, lr=0.01, devices="lab[0357]")
     for file in (stopped, killed, cut, forgot):
