@@ -215,6 +215,34 @@ def test_a_standardised_target_is_learnt_as_by_keras_alone(settings: Any, option
         np.testing.assert_allclose(continued.predict(x), right, rtol=1e-4)
 
 
+def test_a_standardised_target_leaves_the_user_a_model_with_their_own_layers() -> None:
+    x = CLIENTS[0][0]
+    y = 500 + 100 * x[:, :1]
+    layers = [keras.layers.Dense(1, name="first"), keras.layers.Dense(1, name="last")]
+    model = keras.Sequential([keras.Input((4,)), *layers])
+
+    def evaluate(network: Any, batches: Any) -> dict[str, float]:
+        outputs = network.get_layer("last")(network.get_layer("first")(x))
+        return {"loss": float(keras.ops.mean(keras.ops.stop_gradient(outputs)))}
+
+    run = train_in_order(model, [(x, y)], test=(x, y), evaluate=evaluate)
+    assert [layer.name for layer in run.model.layers] == ["first", "last"]
+    assert run.result["clients.test_loss"] == pytest.approx(np.mean(run.predict(x)), rel=1e-4)
+    model.set_weights(run.model.get_weights())
+    np.testing.assert_allclose(model.predict_on_batch(x).ravel(), run.predict(x), rtol=1e-4)
+
+
+def test_a_standardised_target_without_a_last_bias_is_converted_by_a_wrapper() -> None:
+    x = CLIENTS[0][0]
+    data = [(x, 500 + 100 * x[:, 0])]
+    model = keras.Sequential(
+        [keras.Input((4,)), keras.layers.Dense(1), keras.layers.Dense(1, use_bias=False)]
+    )
+    continued = train_in_order(train_in_order(model, data, rounds=1).model, data, rounds=1)
+    right = train_in_order(model, data, rounds=2).predict(x)
+    np.testing.assert_allclose(continued.model.predict_on_batch(x).ravel(), right, rtol=1e-4)
+
+
 @pytest.mark.parametrize(("activation", "loss"), [(None, "msle"), ("softplus", "mse")])
 def test_a_model_that_needs_real_numbers_gets_no_standardised_target(activation: Any, loss: str) -> None:
     x = CLIENTS[0][0]

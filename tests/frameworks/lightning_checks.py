@@ -278,6 +278,16 @@ def test_with_another_optimiser_a_module_learns_a_standardised_target() -> None:
     assert run.result["clients.test_error"] == pytest.approx(np.mean(abs(right - y)), rel=1e-3)
 
 
+def test_a_returned_module_goes_on_with_its_standardised_target() -> None:
+    x = CLIENTS[0][0]
+    data = [(x, 500 + 100 * x[:, 0])]
+    module = WithLoss(1, torch.nn.L1Loss())  # its steps do not grow with the unit of the target
+    first, right = (train_in_order(module, data, rounds=rounds, optimizer="sgd") for rounds in (1, 2))
+    continued = train_in_order(first.model, data, rounds=1, optimizer="sgd")
+    for predictor in (continued, federated.load(continued.folder, first.model)):
+        np.testing.assert_allclose(predictor.predict(x), right.predict(x), rtol=1e-4)
+
+
 @pytest.mark.parametrize(("loss", "optimizer"), [(torch.nn.PoissonNLLLoss, "sgd"), (torch.nn.MSELoss, None)])
 def test_a_module_that_needs_real_numbers_gets_no_standardised_target(loss: Any, optimizer: Any) -> None:
     x = CLIENTS[0][0]

@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.experiments.short_form.methods import method_of, takes_optimizer
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.target_scaling import Scale, choose_output_scale, may_guess_from_outputs
+from roleml.experiments.short_form.target_scaling import choose_output_scale, may_guess_from_outputs
 from roleml.experiments.short_form.unit_guesses import (
     predicts_unscaled_target,
     scales_own_outputs,
@@ -19,6 +19,7 @@ from roleml.experiments.short_form.unit_guesses import (
 )
 from roleml.library.algorithms import make_algorithm
 from roleml.library.data.data import Data, not_warning
+from roleml.library.models.absorbed_scale import absorbed_scale_of
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.elements import build_model, is_instance_by_name
 from roleml.library.models.files import model_file
@@ -83,7 +84,7 @@ def keras_label_arguments(plan: Plan, config: dict[str, Any]) -> dict[str, bool]
     return {"one_class": are_distributions(labels.reshape(-1, labels.shape[-1]))}
 
 
-def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[str, Scale]:
+def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[str, Any]:
     """Return the argument `scale` if a model of Lightning or Keras learns a standardised target, or `{}`.
 
     A model with its own loss and its own optimiser trains as it would without RoleML. `config` is the
@@ -105,7 +106,10 @@ def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[st
     is_guess = own_scale is None and may_guess_from_outputs(plan)
     has_images = plan.data is not None and plan.data.targets.y.ndim > 2
     is_unknown = scale == [[0.0] * plan.schema.outputs, [1.0] * plan.schema.outputs]  # as after a survey
-    if is_guess and (is_unknown or has_images or _has_own_loss_and_optimizer(plan, example)):
+    absorbed = absorbed_scale_of(example)
+    has_absorbed = absorbed is not None and plan.earlier is None and len(absorbed[0]) == plan.schema.outputs
+    keeps_own_unit = is_unknown or has_images or _has_own_loss_and_optimizer(plan, example)
+    if is_guess and keeps_own_unit and not has_absorbed:
         return {}
     tried = config
     if is_lightning:
@@ -118,6 +122,8 @@ def framework_scale(plan: Plan, config: dict[str, Any], example: Any) -> dict[st
             "has learnt standardised numbers, which its present loss cannot take; train the first model with "
             "'scale_target: false'",
         )
+    if has_absorbed:
+        return {"scale": absorbed, "absorbed": True}
     if is_guess and predicts_unscaled_target(plan, config):
         return {}
     if is_guess and is_lightning and scales_own_outputs(plan, build_model(config)):

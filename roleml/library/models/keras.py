@@ -9,12 +9,14 @@ import itertools
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.absorbed_scale import inverse_scale, note_absorbed_scale
 from roleml.library.models.arrays import are_distributions, as_array, as_metrics, leaves
 from roleml.library.models.bases import Kind
 from roleml.library.models.elements import is_instance_by_name
@@ -27,7 +29,10 @@ from roleml.library.models.keras_copies import (
     values_of,
 )
 from roleml.library.models.keras_outputs import (
+    absorb_scale,
+    absorbed_scale,
     ends_with_linear_layer,
+    is_output_layer,
     last_activation,
     split_scale,
     with_real_outputs,
@@ -71,6 +76,7 @@ class KerasModel:
         one_class: bool | None = None,
         metric_names: Sequence[str] = (),
         adapted: bool = False,
+        absorbed: bool = False,
     ) -> None:
         """Build or copy the user's model. If it is not compiled, it gets SGD and the loss of the task.
 
@@ -91,6 +97,7 @@ class KerasModel:
             one_class: True if each vector of labels stands for one class. By default, the loss tells.
             metric_names: the user's names of metrics that look as if Keras had numbered them.
             adapted: let the layers `Normalization` read their weights again. A copy on JAX ignores them.
+            absorbed: the last layer has absorbed the `scale`, as in a result of `unwrapped`.
 
         Raises:
             TypeError, ValueError: the model does not fit the data or these options.
@@ -123,9 +130,12 @@ class KerasModel:
                 self.network.optimizer.build(self.network.trainable_variables)
             #: the model with its outputs in the targets' unit
             self._predicting = self.network
+            self._blank = self._inputs(blank)
             if scale is not None:
                 with rng_state.preserved():
-                    self._predicting = with_real_outputs(self.network, self._inputs(blank), scale)
+                    self._predicting = with_real_outputs(self.network, self._blank, scale)
+                if absorbed and self._output_layer is not None:
+                    absorb_scale(self._output_layer, inverse_scale(scale))
             if not copies and not is_keras_model(definition):  # a copy has the names of its original
                 renumber_metrics(self._predicting, metric_names)
         self._weights = _weights_by_position(self.network)
@@ -341,7 +351,8 @@ class KerasModel:
         with rng_state.seeded("test"), self._in_use():
             if self._evaluate is not None:
                 pairs = self._batches_for_user(data)
-                return as_metrics(self._evaluate(self._predicting, pairs), self._task) if pairs else {}
+                with self._in_unit_of_targets() as network:
+                    return as_metrics(self._evaluate(network, pairs), self._task) if pairs else {}
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}
@@ -404,7 +415,33 @@ class KerasModel:
 
     def unwrapped(self) -> Any:
         """Return the trained Keras model, for use without RoleML. It predicts in the targets' unit."""
-        return self._predicting
+        with self._in_use(), self._in_unit_of_targets() as network:
+            if self._scale is None or network is self._predicting:
+                return network
+            try:
+                with rng_state.preserved():
+                    copied = copy_model(network)
+            except ValueError:  # Keras cannot rebuild the user's class
+                return self._predicting
+            for layer in layers_of(copied, "Normalization"):
+                layer.finalize_state()
+            note_absorbed_scale(copied, self._scale)
+            return copied
+
+    @contextmanager
+    def _in_unit_of_targets(self) -> Iterator[Any]:
+        """Yield a model that predicts in the targets' unit: if possible the user's own, else a wrapper."""
+        if self._scale is None or self._output_layer is None:
+            yield self._predicting
+        else:
+            with absorbed_scale(self._output_layer, self._scale):
+                yield self.network
+
+    @cached_property
+    def _output_layer(self) -> Any:
+        """The `Dense` layer that alone makes the model's outputs, or None."""
+        layers = layers_of(self.network, "Dense")
+        return next((each for each in layers if is_output_layer(each, self.network, self._blank)), None)
 
     def _inputs(self, x: Any) -> Any:
         """Return samples as an array, with the channels of images where the model expects them."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import numpy as np
 
 from roleml.library.models.arrays import as_array
-from roleml.library.models.keras_copies import compile_settings_of
+from roleml.library.models.keras_copies import assign, compile_settings_of, values_of
 
 #: the name of a result of `with_real_outputs`
 _RESCALED = "roleml_rescaled"
@@ -36,6 +37,35 @@ def with_real_outputs(network: Any, x: Any, scale: Sequence[Sequence[float]]) ->
     rescaled = keras.Model(inputs, convert(network(inputs)), name=_RESCALED)
     rescaled.compile(**compile_settings_of(network))
     return rescaled
+
+
+def absorb_scale(layer: Any, scale: Sequence[Sequence[float]]) -> None:
+    """Change a `Dense` layer's weights so that it converts its outputs with these means and deviations."""
+    mean, deviation = np.array(scale, np.float32)
+    kernel, bias = values_of(layer.weights)
+    assign(layer.weights, [kernel * deviation, bias * deviation + mean])
+
+
+@contextmanager
+def absorbed_scale(layer: Any, scale: Sequence[Sequence[float]]) -> Iterator[None]:
+    """Within this context, a `Dense` layer has weights with which it predicts in the targets' unit."""
+    before = values_of(layer.weights)
+    absorb_scale(layer, scale)
+    try:
+        yield
+    finally:
+        assign(layer.weights, before)
+
+
+def is_output_layer(layer: Any, network: Any, blank: Any) -> bool:
+    """Tell whether a `Dense` layer alone makes a model's outputs. `blank` is a batch of zeros."""
+    x = np.random.default_rng(0).random(blank.shape).astype(blank.dtype)
+    outputs = as_array(network(x)).reshape(len(x), -1)
+    if layer.units != outputs.shape[1] or [each.ndim for each in layer.weights] != [2, 1]:
+        return False
+    constants = -np.arange(1.0, layer.units + 1)
+    with absorbed_scale(layer, [list(constants), [0.0] * layer.units]):
+        return np.allclose(as_array(network(x)).reshape(outputs.shape), constants)
 
 
 def split_scale(network: Any) -> tuple[Any, list[list[float]] | None]:

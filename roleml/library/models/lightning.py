@@ -20,6 +20,7 @@ from torch.optim import Optimizer
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
+from roleml.library.models.absorbed_scale import inverse_scale, note_absorbed_scale
 from roleml.library.models.arrays import leaves
 from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
@@ -74,6 +75,7 @@ class LightningModel(ModuleModel):
         optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
         copies: bool = False,
+        absorbed: bool = False,
         **options: Any,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """Build or copy the user's module, and call its `setup`. `ModuleModel` has the other arguments.
@@ -84,6 +86,7 @@ class LightningModel(ModuleModel):
             max_epochs: the epochs of the whole run, which the module reads as `trainer.max_epochs`.
             optimizer: replaces `configure_optimizers`.
             lr: replaces the highest rate and the schedulers of `configure_optimizers`.
+            absorbed: the last layer has absorbed the `scale`, as in a result of `unwrapped`.
         """
         network: Any = build_or_copy_module(module, arguments or {}, copies=copies)
         if lightning_package_of(network) is None:
@@ -116,6 +119,8 @@ class LightningModel(ModuleModel):
                 self._output_layer = output_layer_of(
                     network, torch.zeros(2, *shape, dtype=dtype, device=self.device)
                 )
+            if absorbed:
+                absorb_scale(network.get_submodule(self._output_layer), inverse_scale(options["scale"]))
         return built
 
     def _set_up_module(self) -> None:
@@ -159,6 +164,7 @@ class LightningModel(ModuleModel):
         if self._scale is not None:
             network: nn.Module = copy_module(self._network).eval()
             if absorb_scale(network.get_submodule(self._output_layer), self._scale):
+                note_absorbed_scale(network, self._scale)
                 return network
         return super().unwrapped()
 
