@@ -178,22 +178,28 @@ class _Warnings(Sink):
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
-        self._texts: dict[str, None] = {}
+        #: the name of the logger of each text
+        self._texts: dict[str, str] = {}
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.add(record.getMessage())
+        self.add(record.getMessage(), record.name)
 
-    def add(self, text: str) -> bool:
+    def add(self, text: str, logger_name: str = "roleml") -> bool:
         """Add a warning. Return False if it is known."""
         with self.lock:  # type: ignore[union-attr]  # every handler has one
             new = text not in self._texts
             if len(self._texts) < MOST_WARNINGS:
-                self._texts[text] = None
+                self._texts[text] = logger_name
         return new
 
     def texts(self) -> list[str]:
         with self.lock:  # type: ignore[union-attr]
             return list(self._texts)
+
+    def logger_by_text(self) -> dict[str, str]:
+        """Return the name of the logger of each warning."""
+        with self.lock:  # type: ignore[union-attr]
+            return dict(self._texts)
 
     def clear(self) -> None:
         """Forget all warnings, at the start of a run."""
@@ -206,7 +212,7 @@ logged_warnings = _Warnings()
 
 def warn_once(logger: logging.Logger, text: str) -> None:
     """Log a warning, unless this process has logged it in the same run."""
-    if logged_warnings.add(text):
+    if logged_warnings.add(text, logger.name):
         logger.warning("%s", text)
 
 

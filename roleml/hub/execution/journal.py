@@ -50,10 +50,10 @@ class Journal(Role):
         checksum: Callable[[], str | None] = lambda: None,
         data_sets: Iterable[str] = (),
         *,
-        warnings: Callable[[], list[str]] = list,
+        warnings: Callable[[], dict[str, str]] = dict,
         tells_omissions: bool = False,
     ) -> None:
-        """`warnings` returns censored texts. For `tells_omissions`, see `may_tell_omissions`."""
+        """`warnings` answers the service of that name. For `tells_omissions`, see `may_tell_omissions`."""
         super().__init__()
         self._warnings = warnings
         self._tells_omissions = tells_omissions
@@ -90,8 +90,8 @@ class Journal(Role):
         return self._data_sets
 
     @Service(expand=True)
-    def warnings(self, _: RoleInstanceID) -> list[str]:
-        """Return the warnings that this process has logged, as far as they may leave the device."""
+    def warnings(self, _: RoleInstanceID) -> dict[str, str]:
+        """Return the censored text of each warning of this process, with the name of its logger."""
         return self._warnings()
 
     @Service(expand=True)
@@ -117,7 +117,7 @@ def add_journal(
     checksum: Callable[[], str | None] = lambda: None,
     data_sets: Iterable[str] = (),
     *,
-    warnings: Callable[[], list[str]] = list,
+    warnings: Callable[[], dict[str, str]] = dict,
     tells_omissions: bool = False,
 ) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
@@ -139,9 +139,9 @@ def omissions_of(asker: Role, actors: Iterable[str]) -> dict[str, bool]:
 def warnings_so_far(asker: Role, actors: Iterable[str]) -> list[LogLine]:
     """Ask the journals of these actors for their warnings, and return these as lines of a log."""
     return [
-        LogLine(time.time(), actor, "WARNING", logger.name, str(text))
-        for actor, texts in _ask_journals(asker, actors, "warnings", list).items()
-        for text in texts
+        LogLine(time.time(), actor, "WARNING", str(logger_name), str(text))
+        for actor, warnings in _ask_journals(asker, actors, "warnings", dict).items()
+        for text, logger_name in warnings.items()
     ]
 
 

@@ -200,7 +200,7 @@ class RunProcess:
             actor,
             checksum,
             used_data_sets(self._local, self._job.settings.data, self._study),
-            warnings=lambda: list(map(self.censor.log_line, logged_warnings.texts())),
+            warnings=self._censored_warnings,
             tells_omissions=self._tells_omissions,
         )
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
@@ -247,6 +247,10 @@ class RunProcess:
             self._wait_for(self._configs)
             self._reporter.update(state="running", queue_filter=self._network.queue_filter)
             server.conduct(recording, self._configs)
+
+    def _censored_warnings(self) -> dict[str, str]:
+        """Return the public text of each warning of this process, with the name of its logger."""
+        return {self.censor.log_line(text): name for text, name in logged_warnings.logger_by_text().items()}
 
     def build_actors(self) -> list[Actor]:
         """Build this machine's actors with its own paths, in the run's network, without starting them."""
