@@ -32,8 +32,8 @@ class CaveatKind(str, Enum):
 
 _TEXTS = {
     CaveatKind.SMALL_TOTALS_HIDDEN: (
-        "a part has too few rows of a class for the sites' rule 'min_count', so its confusion matrix, f1, "
-        "precision, recall and auc are hidden, and cannot choose the best round; raise 'validation' or 'test'"
+        "the rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a part or site "
+        "with too few rows of a class. In place of a hidden 'metric', the loss chooses the best round"
     ),
     CaveatKind.RARE_ROWS_LEFT_OUT: (
         "the rule 'min_count' of {sites} has left out the rows of rare classes, so the scores lack these rows"

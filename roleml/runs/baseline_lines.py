@@ -30,7 +30,7 @@ def baseline_of_totals(tested: Scores, classes: Sequence[str]) -> Iterator[Line]
     tested samples, since the clients do not count their other labels.
     """
     confusion = tested.confusions.get("confusion")
-    if not confusion:
+    if not confusion or None in confusion:
         rmse = tested.numbers.get("rmse")
         r2 = tested.numbers.get("r2")
         if rmse is not None and r2 is not None and r2.value < 1:

@@ -13,13 +13,15 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.library.analytics.table import ClientTable
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
+from roleml.library.caveats import CaveatKind
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches
 from roleml.library.data.sources import Array
+from roleml.library.floors import has_effect
 from roleml.library.models.bases import Testable
 from roleml.library.recorder.entries import untested_values
 from roleml.library.scoring.sums import client_terms, scores_from_terms
-from roleml.library.scoring.tally import check_scores
+from roleml.library.scoring.tally import check_scores, hide_scores_by_class
 
 
 class ModelTester(TermClient):
@@ -109,6 +111,8 @@ class ScoreCollector(TermServer):
             by_client[name] = None
             if client in own_terms:
                 by_client[name] = scores_from_terms(own_terms[client], self._scores)
+        if has_effect(CaveatKind.SMALL_TOTALS_HIDDEN):  # the total minus the other clients would reveal it
+            by_client = {name: own and hide_scores_by_class(own) for name, own in by_client.items()}
         result = {f"test_{name}": value for name, value in scores_from_terms(total, self._scores).items()}
         numbers = {name: value for name, value in result.items() if isinstance(value, float)}
         self.metrics.log(1, **numbers, **untested_values(self._missing_clients()))

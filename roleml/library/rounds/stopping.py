@@ -222,10 +222,29 @@ class Goal:
             raise ValueError(f"no role reports the metric {self.metric!r} of the coordinator's options{hint}")
         if progress.first_test is None:
             progress.first_test = number
-        if not math.isnan(value):
+        merit = self.merit_of(measured)
+        if not math.isnan(merit):
             own = _tests_with(key, tests or {}) or None
+            if own and math.isnan(value):  # a checkpoint must not have the hidden counts
+                own = dict.fromkeys(own)
             clients = len(own) if own else _number_of_testers(measured, key)
-            self._update_best(progress, Best(number, value, dict(measured), params, own, clients), key)
+            self._update_best(progress, Best(number, merit, dict(measured), params, own, clients), key)
+
+    def merit_of(self, measured: Mapping[str, Any]) -> float:
+        """Return the number by which rounds are compared, which is usually the value of the metric.
+
+        If the sites' rule `min_count` hides that score, it is the negated loss on the same part.
+        """
+        key = self._key_in(measured)
+        value: float = as_number(measured[key])
+        if not isinstance(value, float) or not math.isnan(value):
+            return value
+        from roleml.library.scoring.tally import may_be_hidden  # needs NumPy
+
+        name = plain_name(key)
+        if may_be_hidden(name) and self.mode_of(key) == "max":
+            return -float(measured.get(key.removesuffix(name) + "loss", math.nan))
+        return value
 
     def clients_in(self, measured: Mapping[str, Any]) -> int:
         """Return the number of clients that have measured the metric, or 0 if the server has measured it."""
@@ -240,7 +259,7 @@ class Goal:
         own = _tests_with(key, tests) or None
         clients = len(own) if own else _number_of_testers(metrics, key)
         return _copy_for_storage(
-            Best(best.round, as_number(metrics[key]), metrics, best.params, own, clients), key
+            Best(best.round, self.merit_of(metrics), metrics, best.params, own, clients), key
         )
 
     def _key_in(self, measured: Mapping[str, Any]) -> str:

@@ -147,7 +147,7 @@ def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> di
         evidence.rmse = Tally(["rmse"]).add_terms(total).scores()["rmse"]
     if not tallied.keys().isdisjoint(SHARES):
         confusion = Tally(["confusion"]).add_terms(total).scores()["confusion"]
-        if confusion is not None:  # else a site's rule hides it
+        if confusion and None not in confusion:  # else a site's rule hides it
             evidence.add_confusion(confusion)
     metrics |= evidence.interval_ends(metrics, tallied)
     return {**metrics, "samples": round(samples)}

@@ -15,7 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from roleml.library.caveats import CaveatKind
-from roleml.library.floors import floors, record_effect
+from roleml.library.floors import floors, has_effect, record_effect
 from roleml.library.models.arrays import as_array, one_hot_axis_of
 from roleml.library.models.bases import Scoring
 from roleml.shared.errors import option_error
@@ -50,6 +50,17 @@ def check_scores(names: Collection[str]) -> None:
         raise option_error("scores", f"has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
     if len({name in OF_NUMBERS for name in names}) > 1:
         raise option_error("scores", "has metrics for classes and for a regression; keep one kind")
+
+
+def may_be_hidden(name: str) -> bool:
+    """Return True for a score such as `f1`, once the hub of this run has hidden a small total."""
+    return name in _HIDDEN and has_effect(CaveatKind.SMALL_TOTALS_HIDDEN)
+
+
+def hide_scores_by_class(metrics: Mapping[str, Any]) -> dict[str, Any]:
+    """Return metrics in which all that tell the totals of classes are hidden, and have no intervals."""
+    kept = {name: value for name, value in metrics.items() if name.partition(".")[0] not in _HIDDEN}
+    return kept | {name: value for name, value in _HIDDEN.items() if name in metrics}
 
 
 class Tally:
@@ -208,7 +219,11 @@ class Tally:
         totals = confusion.sum(axis=-1)
         if self.__is_of_clients and ((totals > 0) & (totals < floors().least_total)).any():
             record_effect(CaveatKind.SMALL_TOTALS_HIDDEN)
-            return dict(_HIDDEN)
+            if samples.all():
+                return dict(_HIDDEN)
+            # the result must still tell which classes were not tested at all
+            rows = [None if count else row for row, count in zip(confusion.tolist(), samples, strict=True)]
+            return {**_HIDDEN, "confusion": rows}
         by_class = {
             "precision": right / np.maximum(predicted, 1),
             "recall": right / np.maximum(samples, 1),

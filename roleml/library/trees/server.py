@@ -184,8 +184,9 @@ class TreeServer(TableServer):
 
     def _judge(self, now: dict[str, Any], best: dict[str, Any] | None = None) -> None:
         """Compare with the best round on the same rows, as other clients may have validated that round."""
-        if best and self._progress.best and not np.isnan(best[self.metric]):
-            self._progress.best.value, self._progress.best.metrics = best[self.metric], best
+        if best and self._progress.best and not np.isnan(self.goal.merit_of(best)):
+            self._progress.best.value = self.goal.merit_of(best)
+            self._progress.best.metrics = best
         if now:
             self.goal.record(self._progress, now, len(self._forest.trees))
 

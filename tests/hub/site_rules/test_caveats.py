@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import logging
 import math
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from roleml.core.logs import logged_warnings
+from roleml.core.logs import warn_once
+from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.submission import Study
 from roleml.hub.execution import process
@@ -20,6 +23,8 @@ from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, read_logs
 from roleml.runs.notes import RunNotes
 from roleml.runs.place import SITE_CHECKSUMS
+from roleml.runs.reading.reader import Reader
+from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
 from tests.hub.site_rules.test_planted_values import found_in
 from tests.hub.sites import NAMES, Seen, Sites, network_run, schema, statistics, trees, write_tables
@@ -79,11 +84,15 @@ def test_a_silent_site_counts_by_its_rule_if_the_run_can_have_classes(tmp_path: 
         assert rare_row_caveats(study_of(config, tmp_path), omissions) == []
 
 
-@pytest.mark.parametrize("run_of", [network_run, trees])
-def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: Any) -> None:
+def write_few_ill_patients(sites: Sites) -> None:
     for name, ill in zip(NAMES, (10, 0), strict=True):
         rows = [f"{30 + number % 41},{'yes' if number < ill else 'no'}" for number in range(100)]
         (sites.folder / f"{name}.csv").write_text("\n".join(["age,readmitted", *rows]))
+
+
+@pytest.mark.parametrize("run_of", [network_run, trees])
+def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: Any) -> None:
+    write_few_ill_patients(sites)
     seen = sites.run(run_of(scores=["confusion", "per_class", "auc"], metric="f1"), SAFE_RULES)
     assert Caveat(CaveatKind.SMALL_TOTALS_HIDDEN) in caveats_of(seen, sites)
     assert "of the classes" not in str(seen.sent)
@@ -92,6 +101,51 @@ def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: An
     by_class = [value for name, value in scores if name.endswith(("confusion", "per_class", "auc", "f1"))]
     assert by_class
     assert all(value is None or math.isnan(float(value)) for value in by_class)
+
+
+@pytest.mark.parametrize("updates", ["secure-sum", None])
+@pytest.mark.parametrize("run_of", [network_run, trees])
+def test_the_loss_takes_the_place_of_a_hidden_metric(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch, run_of: Any, updates: str | None
+) -> None:
+    if updates is None:
+        monkeypatch.delenv("ROLEML_KEYS")
+    write_few_ill_patients(sites)
+    rounds = {}
+    for metric in ("f1", "loss"):
+        seen = sites.run(run_of(metric=metric, rounds=4, patience=1, updates=updates), {"min_count": 5})
+        rounds[metric] = Reader(seen.folder).read().result.chosen_round or 0
+    assert rounds["f1"] == rounds["loss"] > 2
+
+
+def test_an_untested_class_is_named_although_another_total_is_hidden(sites: Sites) -> None:
+    write_few_ill_patients(sites)
+    seen = sites.run(network_run(schema=schema(["no", "yes", "moved"])), SAFE_RULES)
+    run = Reader(seen.folder).read()
+    assert run.result.scores.headline.confusions["confusion"] == [None, None, [0, 0, 0]]
+    assert Caveat(CaveatKind.CLASSES_NOT_TESTED, ("moved",)) in run.result.caveats
+    assert "baseline" not in dict(summary_lines(run))
+    assert "no samples of" in write_page(run, sites.folder / "report.html").read_text()
+
+
+def test_a_hidden_total_of_one_site_is_not_the_difference_of_the_other_totals(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("ROLEML_KEYS")
+    for name, ill in zip(NAMES, (2, 20), strict=True):
+        rows = [f"{30 + number},{number % 2},{int(number < ill)}" for number in range(60)]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,flu,cancer", *rows]))
+    labels = {**schema(["flu", "cancer"]), "task": "multilabel", "target": ["flu", "cancer"]}
+    trained = sites.run(network_run(schema=labels, updates=None), {})
+    test = {"data": "patients", "test_only": True, "start_from": str(trained.folder), "scores": ["recall"]}
+    result = Reader(sites.run({"federated": test}, {"min_count": 5}).folder).read().result
+    assert sum(result.scores.headline.confusions["confusion"][1][1]) == 22
+    for name in NAMES:
+        own = result.by_client[name]
+        assert own is not None
+        assert (own.confusions, own.numbers["recall"].interval) == ({}, None)
+        assert math.isnan(own.numbers["recall"].value)
+        assert own.numbers["accuracy"].interval
 
 
 def test_no_identifier_of_several_visits_reaches_the_trees(sites: Sites) -> None:
@@ -111,6 +165,8 @@ def test_a_continued_run_has_a_caveat_unless_its_test_part_is_the_same(sites: Si
         study = study_of(network_run(start_from=str(first.folder), **options), sites.folder)
         assert trained_row_caveats(study, checksums) == expected
         assert str(sites.folder) not in repr(study)
+    other_labels = network_run(start_from=str(first.folder), target="disease", schema=DISEASES)
+    assert trained_row_caveats(study_of(other_labels, sites.folder), checksums) == [caveat]
 
     with (sites.folder / "north.csv").open("a") as file:
         file.write("\nnew,50,1.5,flu,none,no")
@@ -124,7 +180,10 @@ def test_a_warning_from_before_the_start_arrives_censored(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = "the data differ from those with which this run began"
-    monkeypatch.setattr(process, "keep_own_scores", lambda *_: logged_warnings.add(f"{text}: 'zqnorth003'"))
+    logger = logging.getLogger("roleml.data")
+    monkeypatch.setattr(process, "keep_own_scores", lambda *_: warn_once(logger, f"{text}: 'zqnorth003'"))
     seen = sites.run(network_run(), SAFE_RULES)
     assert found_in(seen, sites.folder) == set()
     assert sorted(line.actor for line in read_logs(seen.folder / LOGS) if text in line.text) == list(NAMES)
+    run = replace(Reader(seen.folder).read(), warnings=[])  # the threads share them with the hub
+    assert any(text in line for _, line in summary_lines(run))
