@@ -1,7 +1,7 @@
 """Caveats: the facts without which a run's scores would mislead.
 
 A caveat has one of a fixed list of kinds. It has no text or count from the data, only names that the
-submitter knows anyway. A role logs it with `caveat_values`, and the reader of the run finds it in the record.
+submitter knows anyway. It is stored in the run's notes, unless the reader can derive it from the scores.
 """
 
 from __future__ import annotations
@@ -12,8 +12,6 @@ from enum import Enum
 
 from roleml.shared.units import some_of
 
-#: the key of the caveats in an entry of a record
-CAVEATS = "caveats"
 _MOST_NAMES = 10
 
 
@@ -78,16 +76,10 @@ class Caveat:
         return {"kind": self.kind.value, "names": list(self.names), "sites": list(self.sites)}
 
 
-def caveat_values(caveats: Iterable[Caveat]) -> dict[str, list[dict[str, object]]]:
-    """Return the arguments of `Metrics.log` that store caveats with a run, or `{}` if there are none."""
-    stored = [caveat.to_plain() for caveat in merge_caveats(caveats)]
-    return {CAVEATS: stored} if stored else {}
-
-
 def read_caveats(stored: object) -> list[Caveat]:
     """Read a list of results of `Caveat.to_plain`.
 
-    Anything else is skipped: a later release may have more kinds, and a user's role may log any value.
+    Anything else is skipped: a later release may have more kinds.
     """
     if not isinstance(stored, list):
         return []

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from roleml.library.caveats import CAVEATS, Caveat, caveat_values, merge_caveats, read_caveats
+from roleml.library.caveats import Caveat, merge_caveats, read_caveats
 from roleml.runs.folder import NOTES, PREDICTOR
 from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text
@@ -49,7 +49,7 @@ class RunNotes:
                 lines = [(str(label), str(text)) for label, text in stored["lines"]]
                 classes = list(stored["classes"]) or _classes_of_model(folder)
                 return RunNotes(
-                    lines, classes, dict(stored["clients"]), tuple(read_caveats(stored.get(CAVEATS)))
+                    lines, classes, dict(stored["clients"]), tuple(read_caveats(stored.get("caveats")))
                 )
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"{file} is damaged, or is not RoleML's; move it away ({error!r})") from error
@@ -58,7 +58,9 @@ class RunNotes:
     def write(self, folder: Path) -> None:
         """Replace the notes of the run in a folder."""
         stored = {"format": FORMAT, "lines": self.lines, "classes": self.classes, "clients": self.clients}
-        replace_text(folder / NOTES, json.dumps({**stored, **caveat_values(self.caveats)}, indent=2) + "\n")
+        if self.caveats:
+            stored["caveats"] = [caveat.to_plain() for caveat in merge_caveats(self.caveats)]
+        replace_text(folder / NOTES, json.dumps(stored, indent=2) + "\n")
 
     def with_caveats(self, caveats: Iterable[Caveat]) -> RunNotes:
         """Return a copy that also has these caveats."""

@@ -14,7 +14,7 @@ import pytest
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
-from roleml.library.caveats import Caveat, CaveatKind, caveat_values, read_caveats
+from roleml.library.caveats import Caveat, CaveatKind, read_caveats
 from roleml.library.recorder.entries import RECORD, Entry
 from roleml.runs.compare.comparison import compare
 from roleml.runs.compare.recorded_run import read_run
@@ -137,10 +137,11 @@ def test_a_count_shows_that_an_unnamed_site_is_missing(count, caveats):
     assert stored_on_sites({"clients.test_loss": 1.0, "clients.test_loss.count": count}).caveats == caveats
 
 
-def test_the_caveats_of_roles_and_of_the_submitter_are_merged():
+def test_the_caveats_of_the_hub_and_of_the_submitter_are_merged():
     north, west = (Caveat(CaveatKind.RARE_ROWS_LEFT_OUT, sites=(site,)) for site in ("north", "west"))
-    stored_on_sites({}, (1, caveat_values([west])), (2, caveat_values([west])))
+    stored_on_sites({})
     add_notes(Path("run"), (), [north])
+    add_notes(Path("run"), (), [west, north])
     assert result_in("run").caveats == [Caveat(CaveatKind.RARE_ROWS_LEFT_OUT, sites=("north", "west"))]
 
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.caveats import CAVEATS, Caveat, merge_caveats, read_caveats
 from roleml.library.recorder.entries import (
     CHOSEN_STEP,
     PARTICIPANTS,
@@ -35,7 +34,7 @@ LATE_S = 0.25
 #: The number of rounds by which the entries of a participant may be behind in the file.
 _MOST_BEHIND = 100
 #: An entry with one of these values tells of the run as a whole.
-_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS))
+_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED))
 
 
 class Span(NamedTuple):
@@ -101,7 +100,6 @@ class Digest:
     testers: Mapping[int, Testers] = field(default_factory=dict)
     #: the merged updates by actor
     contributions: Mapping[str, int] = field(default_factory=dict)
-    caveats: Sequence[Caveat] = ()
     #: the curves with all steps, which an `exact` digester gives in place of `curves`
     exact_curves: Curves | None = None
 
@@ -172,7 +170,6 @@ class Digester:
         self._total_seconds: float | None = None
         self._testers: dict[int, Testers] = {}
         self._contributions = ContributionCounter()
-        self._caveats: list[Caveat] = []
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -205,8 +202,6 @@ class Digester:
         if isinstance(entry.values.get(TOTAL_SECONDS), float):
             self._total_seconds = entry.values[TOTAL_SECONDS]
         self._contributions.add(entry.step_number, entry.values)
-        if CAVEATS in entry.values:
-            self._caveats = merge_caveats([*self._caveats, *read_caveats(entry.values[CAVEATS])])
         if seconds > 0:
             self._spans.append(Span(entry.source, entry.time - seconds, seconds))
         work = self._work[entry.source]
@@ -255,6 +250,5 @@ class Digester:
             self._total_seconds,
             dict(self._testers),
             self._contributions.by_actor(),
-            [*self._caveats, *read_caveats(tested.get(CAVEATS))],
             self._curves if self._exact else None,
         )

@@ -127,7 +127,7 @@ class Interpretation:
 
     def _caveats(self, scores: Scores, classes: Sequence[str], untested: Sequence[str]) -> list[Caveat]:
         """Return the stored caveats, and those that the scores show. `untested` are actors of clients."""
-        caveats = [*self.notes.caveats, *self.digest.caveats]
+        caveats = list(self.notes.caveats)
         headline = scores.headline
         absent = tuple(classes[index] for index in headline.classes_without_samples() if index < len(classes))
         if absent:
