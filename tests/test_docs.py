@@ -431,7 +431,7 @@ def is_there(dotted: str) -> bool:
 
 
 OF_SCIKIT_LEARN = {
-    "LogisticRegression",
+    *("LinearRegression", "LogisticRegression"),
     *"Binarizer FunctionTransformer MinMaxScaler Normalizer PCA PolynomialFeatures RBFSampler".split(),
     *("ColumnTransformer", "OneHotEncoder", "SimpleImputer", "StandardScaler"),
 }
