@@ -396,7 +396,10 @@ def _add_label_columns(names: list[str], x: Any, y: Any) -> Any:
     Rows are matched by position.
     """
     if len(x) != len(y):
-        raise ValueError(f"there are {len(x)} samples x, but {len(y)} labels y")
+        text = f"there are {len(x)} samples x, but {len(y)} labels y"
+        if is_frame(y) and y.shape[1:] == x.shape[1:]:
+            text += "; for (train, test), write {'train': train, 'test': test}, and for two clients a list"
+        raise ValueError(text)
     labels = dict(zip(names, _target_columns(y).values(), strict=True))
     if hasattr(x, "assign"):  # this keeps the types of pandas
         return x.rename(columns=str).assign(**{name: list(values) for name, values in labels.items()})

@@ -22,7 +22,8 @@ from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
 _SUITABLE = (
-    "use LogisticRegression, SGDClassifier, SGDRegressor, MLPClassifier or MLPRegressor, or the model 'trees'"
+    "use LogisticRegression, LinearRegression, Ridge, SGDClassifier, SGDRegressor, MLPClassifier or "
+    "MLPRegressor, or the model 'trees'"
 )
 
 

@@ -6,6 +6,7 @@ import ast
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 
 from roleml.library.data import read
@@ -96,3 +97,9 @@ def test_a_folder_of_images_is_taken_out_too():
             Image.new("L", (4, 4), number).save(folder / f"{number}.png")
     data = read("d", **advised_options(read("d")))
     assert (data.clients, data.size("test"), data.size("all")) == (["north", "south"], 4, 12)
+
+
+def test_a_tuple_of_two_tables_is_refused_with_the_spelling_for_parts():
+    table = pd.DataFrame({"age": np.arange(30) % 7, "label": np.arange(30) % 2})
+    with pytest.raises(ValueError, match="'train': train, 'test': test"):
+        read((table[:20], table[20:]))
