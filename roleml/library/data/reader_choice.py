@@ -41,6 +41,7 @@ from roleml.shared.suggestions import did_you_mean, nearest
 #: the parts in a client's tuple, by its length
 _SPLITS_BY_TUPLE_LENGTH = {2: ("train", "test"), 3: ("train", "validation", "test")}
 _UNUSED_IMAGES = "the images beside the table are not used; if a column has their names, name it in 'files'"
+_TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for two clients a list"
 
 _BUILT_IN = ("digits", "mnist")
 
@@ -69,6 +70,8 @@ def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool =
     pieces = _without_held_out_files(pieces, excluded, options)
     first = pieces[0].content
     if isinstance(first, tuple) and is_frame(first[0]):
+        if _may_be_two_parts(*first):
+            warnings.append(f"two tables with the same columns are read as inputs and targets; {_TWO_TABLES}")
         options = replace(options, target=_target_names(*first))
         pieces = [each._replace(content=_add_label_columns(options.target, *each.content)) for each in pieces]
     kinds = {_reader_name(piece.content, options) for piece in pieces}
@@ -390,6 +393,11 @@ def _target_names(x: Any, y: Any) -> list[str]:
     return names
 
 
+def _may_be_two_parts(x: Any, y: Any) -> bool:
+    """Return True if the labels `y` are another table with the columns of the table `x`."""
+    return y is not x and is_frame(y) and list(columns_of(x)) == list(columns_of(y))
+
+
 def _add_label_columns(names: list[str], x: Any, y: Any) -> Any:
     """Return the table `x` with the labels `y` added as the columns `names`.
 
@@ -398,7 +406,7 @@ def _add_label_columns(names: list[str], x: Any, y: Any) -> Any:
     if len(x) != len(y):
         text = f"there are {len(x)} samples x, but {len(y)} labels y"
         if is_frame(y) and y.shape[1:] == x.shape[1:]:
-            text += "; for (train, test), write {'train': train, 'test': test}, and for two clients a list"
+            text += f"; {_TWO_TABLES}"
         raise ValueError(text)
     labels = dict(zip(names, _target_columns(y).values(), strict=True))
     if hasattr(x, "assign"):  # this keeps the types of pandas

@@ -103,3 +103,13 @@ def test_a_tuple_of_two_tables_is_refused_with_the_spelling_for_parts():
     table = pd.DataFrame({"age": np.arange(30) % 7, "label": np.arange(30) % 2})
     with pytest.raises(ValueError, match="'train': train, 'test': test"):
         read((table[:20], table[20:]))
+
+
+@pytest.mark.extra
+def test_two_tables_of_equal_length_are_not_taken_for_inputs_and_targets_in_silence():
+    import pandas as pd
+
+    table = pd.DataFrame(pair(60)[0], columns=["a", "b"])
+    (warning,) = read((table[:30], table[30:])).warnings
+    assert "'test': test" in warning
+    assert read((table[["a"]], table[["b"]])).warnings == []
