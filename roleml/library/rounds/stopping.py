@@ -237,7 +237,7 @@ class Goal:
         """
         key = self._key_in(measured)
         value: float = as_number(measured[key])
-        if not isinstance(value, float) or not math.isnan(value):
+        if not math.isnan(value):
             return value
         from roleml.library.scoring.tally import may_be_hidden  # needs NumPy
 
