@@ -160,6 +160,14 @@ def test_an_algorithm_with_hooks_needs_torch_and_warns(algorithm: str, caplog: A
     assert (run.predict(x) == y).mean() > 0.7
     assert f"because of the algorithm {algorithm}" in caplog.text
 
+    def build_with_dropout() -> Any:  # Keras gives the layers of each call other names
+        return keras.Sequential([keras.Input((4,)), keras.layers.Dropout(0.5), dense(3)])
+
+    built = train_in_order(build_with_dropout, algorithm=algorithm, lr=0.5)
+    assert built.contributions == run.contributions
+    loaded = federated.load(built.folder, build_with_dropout)
+    np.testing.assert_allclose(loaded.predict_proba(x), run.predict_proba(x), atol=1e-5)
+
 
 @pytest.mark.parametrize("loss", ["categorical_crossentropy", "kl_divergence"])
 def test_one_hot_labels_are_scored_as_classes(loss: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import nullcontext
+from functools import partial
 from itertools import chain
 from pickle import PicklingError
 from types import MappingProxyType
@@ -18,6 +19,8 @@ from roleml.core.actor import rng_state
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_metrics
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
+from roleml.library.models.frameworks import is_keras_model
+from roleml.library.models.keras_copies import with_first_names
 from roleml.library.models.optimizers import takes_named_parameters
 from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch, clear_gradients
 from roleml.library.models.torch.calls import (
@@ -498,7 +501,10 @@ def build_or_copy_module(definition: Any, arguments: Mapping[str, Any], *, copie
     """
     module = as_definition(definition)
     if not isinstance(module, nn.Module):
-        module = module(**with_objects(dict(arguments)))
+        build = partial(module, **with_objects(dict(arguments)))
+        module = build()
+        if is_keras_model(module):
+            module = with_first_names(module, build)
         if not isinstance(module, nn.Module):
             raise TypeError(f"{definition} makes a {type(module).__qualname__}; a torch module is needed")
         if not copies:
