@@ -257,3 +257,19 @@ def test_a_short_run_can_be_continued_as_an_endless_one(lr: Any, tmp_path: Path)
     with pytest.raises(CommandError, match="other settings"):
         epochs_seen(**options | {"lr": {0: 0.4, 1: 0.3}})
     assert {each[:2] for each in epochs_seen(**options)} == {(2, 0.1)}
+
+
+@pytest.mark.parametrize(
+    ("name", "settings"), [("exponential", {"factor": 0.5}), ("linear", {"rounds": 9}), ("cosine", {})]
+)
+def test_an_endless_run_gets_more_rounds_unless_they_change_its_rates(
+    name: str, settings: Any, tmp_path: Path
+) -> None:
+    lr = {"type": name, "options": {"start": 0.4, **settings}}
+    options = {**ENDLESS, "lr": lr, "checkpoint": tmp_path / "saved", "resume": True}
+    first = train(**options | {"rounds": 10**6})
+    if settings:
+        assert train(**options).folder == first.folder
+    else:
+        with pytest.raises(CommandError, match="other settings"):
+            train(**options)

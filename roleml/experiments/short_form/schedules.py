@@ -51,7 +51,7 @@ def schedule_config(option: str, written: Any, values: Any, rounds: int) -> Any:
     if isinstance(written, Mapping):  # as in a stored configuration
         written = {str(key): value for key, value in written.items()}
     options = {"option": option, "schedule": written}
-    if _parse(option, written, rounds).schedule.is_named:
+    if _parse(option, written, rounds).schedule.depends_on_length:  # any other run may be extended
         options["length"] = rounds
     return {"type": ON_DEMAND, "options": options}
 

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import FUNCTION, Anything, Either, Kind, ListOf, MappingOf, Number
-from roleml.library.rounds.decays import DECAYS, Decay, make_decay
+from roleml.library.rounds.decays import DECAYS, Decay, Linear, make_decay
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load
 
@@ -75,8 +75,12 @@ class Schedule:
         self._function: Callable[[int], Any] | None = None
         if is_on_demand(value):
             value = OnDemand(**value["options"])
+        #: True if the values would differ in a run with more rounds
+        self.depends_on_length = False
         if _describes_object(value) and isinstance(value["type"], str) and "." not in value["type"]:
-            value = make_decay(value["type"], value.get("options") or {}, rounds)
+            options = value.get("options") or {}
+            value = make_decay(value["type"], options, rounds)
+            self.depends_on_length = isinstance(value, Linear) and options.get("rounds") is None
         #: True for a schedule such as `cosine`
         self.is_named = isinstance(value, Decay)
         if callable(value) or (isinstance(value, str) and "." in value) or _describes_object(value):
