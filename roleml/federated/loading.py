@@ -115,6 +115,8 @@ def description_in(folder: Path) -> dict[str, Any]:
         advice = _usable_run_hint()
         if has_weights:
             advice = f"; it has weights but no {PREDICTOR}, so pass it to a new training as 'start_from'"
+        elif run.state == "interrupted" and run.details.get("checkpoint"):
+            advice = "; it has saved no model, so continue it from its checkpoints with 'resume'"
         raise CommandError(f"the run in {folder} is not complete, but {run.state}{reason}{advice}")
     if from_config is None:
         raise CommandError(

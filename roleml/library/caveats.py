@@ -41,7 +41,7 @@ _TEXTS = {
     ),
     CaveatKind.WORSE_THAN_BASELINE: (
         "the model scores clearly worse than a constant prediction. Unless it favours a rare class on "
-        "purpose, check the scales of its inputs and target, its loss and its learning rate"
+        "purpose, check the scales of its inputs and target, its loss, its learning rate, and any noise"
     ),
     CaveatKind.CLASSES_NOT_TESTED: (
         "the scores count no samples of {names}, so they do not tell whether the model recognises any"

@@ -347,3 +347,11 @@ def test_the_last_run_after_a_refused_or_failed_start_is_explained(capsys: Any) 
     code, error = last()
     assert code == 2
     assert "second is not complete, but failed (no broker); the last run with a model is run\n" in error
+
+
+def test_a_killed_run_with_checkpoints_is_told_to_resume() -> None:
+    run = Run.begin(Path("killed"))
+    run.details["checkpoint"] = "../saved"
+    run.end("interrupted", "its process is gone")
+    with pytest.raises(CommandError, match="continue it from its checkpoints with 'resume'"):
+        federated.load("killed")
