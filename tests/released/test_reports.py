@@ -1,0 +1,66 @@
+"""Reports and comparisons of the stored runs of all releases show the numbers that 8cd27e4 has shown."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from html import unescape
+from pathlib import Path
+
+import pytest
+
+from tests.released.samples import SAMPLES, needs_samples
+
+#: This program prints the report and the comparison of each run below its folder, and a comparison of all.
+SHOW = """
+import json
+from pathlib import Path
+from roleml.runs.compare.comparison import compare
+from roleml.runs.compare.recorded_run import read_run
+from roleml.runs.compare.table import to_text
+from roleml.runs.report.page import write
+
+runs = [read_run(file.parent) for file in sorted(Path().rglob("record.jsonl"))]
+shown = {"comparison": to_text(compare(runs))}
+for run in runs:
+    write(run.folder)
+    shown[f"report of {run.folder}"] = (run.folder / "report.html").read_text(encoding="utf-8")
+    if not run.fault:
+        shown[f"comparison of {run.folder}"] = to_text(compare([run]))
+print(json.dumps(shown))
+"""
+RELEASES = ("33384f8", "f6580d3", "5c1518a", "a1609ed", "8cd27e4")
+#: styles, scripts, and a line that 8cd27e4 does not have
+NOT_COMPARED = re.compile(r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>", re.DOTALL)
+
+
+def numbers_shown(package: str, folder: Path) -> dict[str, list[str]]:
+    """Return the numbers in each text that a package shows for the runs, with the points of the curves."""
+    environment = {**os.environ, "PYTHONPATH": package}
+    done = subprocess.run(
+        [sys.executable, "-c", SHOW], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return {
+        name: re.findall(r"-?\d+(?:\.\d+)?", unescape(NOT_COMPARED.sub("", text)))
+        for name, text in json.loads(done.stdout).items()
+    }
+
+
+@needs_samples
+@pytest.mark.slow
+def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: Path) -> None:
+    for release in RELEASES:
+        shutil.copytree(SAMPLES / release, tmp_path / release, copy_function=shutil.copyfile)
+    for folder, _, _ in os.walk(tmp_path):
+        Path(folder).chmod(0o755)
+    before = numbers_shown(package_of("8cd27e4"), tmp_path)
+    today = numbers_shown(package_of(None), tmp_path)
+    assert "0.8194" in before["report of 33384f8/fedavg/run"]
+    assert today.keys() == before.keys()
+    for name, numbers in before.items():
+        assert today[name] == numbers, name
