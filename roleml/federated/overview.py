@@ -185,6 +185,10 @@ class Overview:
         """Log the validation's warnings. A quiet run calls this instead of printing the setup summary."""
         self._validated.log_warnings()
 
+    def new_caveats(self, outcome: Outcome) -> list[Caveat]:
+        """Return the caveats of a finished run, except those that were warnings before it."""
+        return [caveat for caveat in outcome.stored.caveats if str(caveat) not in self._validated.warnings]
+
     def _data_lines(self) -> Iterator[Line]:
         """Yield the summary lines that describe the dataset and its division among the clients."""
         plan = self.plan

@@ -19,7 +19,6 @@ from roleml.federated.keyword_arguments import FilePath, StatisticsKeywords, Tra
 from roleml.federated.overview import Overview
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.trees_and_statistics import overview_of
-from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
@@ -118,11 +117,7 @@ def evaluate(
     _refuse_without_hub(sign=sign, fleet=fleet, purpose=purpose)
     overview, outcome = _run_experiment(experiment, output, quiet)
     assert outcome.run is not None
-    caveats = outcome.stored.caveats
-    if quiet:
-        for caveat in caveats:
-            logger.warning("%s", caveat)
-    return Evaluated(outcome.run.folder, outcome.result, overview.summary(outcome), caveats)
+    return Evaluated(outcome.run.folder, outcome.result, overview.summary(outcome), outcome.stored.caveats)
 
 
 def statistics(
@@ -228,9 +223,9 @@ def _run_experiment(
             print(front_end.interruption_hint, file=sys.stderr)  # noqa: T201  # for people, unlike the log
         raise error.with_traceback(None) from None  # its frames only show this thread waiting
     front_end.say(overview.summary(outcome))
-    worse = Caveat(CaveatKind.WORSE_THAN_BASELINE)
-    if quiet and not overview.plan.options.test_only and worse in outcome.stored.caveats:
-        logger.warning("%s", worse)
+    if quiet:
+        for caveat in overview.new_caveats(outcome):
+            logger.warning("%s", caveat)
     return overview, outcome
 
 

@@ -94,15 +94,18 @@ def test_a_test_without_one_of_the_classes_has_a_caveat(model, rows, caplog):
     caveat = Caveat(CaveatKind.CLASSES_NOT_TESTED, ("ill",))
     run = train(model, test="well.csv")
     assert caveat in run.caveats
+    assert caplog.messages.count(str(caveat)) == 1
     assert caveat in federated.evaluate(run, "well.csv", by="site", quiet=True).caveats
-    assert str(caveat) in caplog.messages
+    assert caplog.messages.count(str(caveat)) == 2
     assert federated.evaluate(run, "rows.csv", by="site", quiet=True).caveats == []
 
 
-def test_a_continued_model_with_another_test_part_has_a_caveat():
+def test_a_continued_model_with_another_test_part_has_a_caveat(caplog):
     first = train()
     assert train(start_from=first).caveats == []
-    assert train(start_from=first, test=0.4).caveats == [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)]
+    caveat = Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)
+    assert train(start_from=first, test=0.4).caveats == [caveat]
+    assert caplog.messages.count(str(caveat)) == 1
 
 
 @pytest.mark.parametrize(
