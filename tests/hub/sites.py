@@ -117,6 +117,8 @@ class Seen:
     #: the error of the server, and the folder that the submitter can fetch
     error: str = ""
     folder: Path = Path()
+    #: the fields of their `Activity` that the processes have set
+    activity: dict[str, Any] = field(default_factory=dict)
 
 
 class Sites:
@@ -186,7 +188,7 @@ class Sites:
         reporter = SimpleNamespace(
             actors=[],
             started=started,
-            update=lambda **_: started.set(),
+            update=lambda **fields: (self._seen.activity.update(fields), started.set()),
             on_progress=lambda _: None,
             report_failure=self._seen.sent.append,
         )

@@ -23,9 +23,9 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     else:
         server = ticket.last
         present = ticket.present
-        if ticket.failures:  # a device may report its failure after the end
-            without_fault = set(ticket.hosts.values()) - {*ticket.failures, *ticket.refusals}
-            present = min(present, len(without_fault))
+        if ticket.failures or server.without_update:  # a device may report its failure after the end
+            not_counted = {*ticket.failures, *ticket.refusals, *server.without_update}
+            present = min(present, len(set(ticket.hosts.values()) - not_counted))
     waiting = {}
     hanging = []
     for name, activity in _awaited_machines(schedule, ticket).items():

@@ -54,6 +54,8 @@ class Activity:
     failure: str = ""
     #: only from the server: a regular expression for the names of the run's queues
     queue_filter: str = ""
+    #: only from the server of a finished training: the devices that have no update in the model
+    without_update: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -145,7 +147,7 @@ class RunView:
     metrics: dict[str, float] = field(default_factory=dict)
     seconds: float = 0.0
     hosts: dict[str, str] = field(default_factory=dict)
-    #: the number of its devices that are at work
+    #: the number of its devices that are at work; after a training, without those that have no update in it
     present: int = 0
     #: the state of each device that the run waits for
     waiting: dict[str, str] = field(default_factory=dict)

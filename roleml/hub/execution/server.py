@@ -45,6 +45,8 @@ from roleml.library.rounds.stopping import leave_best_so_far
 from roleml.runs.folder import RUN
 from roleml.runs.notes import add_notes
 from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.reading.contributions import clients_without_update
+from roleml.runs.reading.reader import Reader
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
@@ -176,6 +178,10 @@ class Server(ExitStack):
             bytes_sent=sent.nbytes,
             warnings=warnings,
         )
+
+    def sites_without_update(self) -> list[str]:
+        """Return the sites that have no update in the model. Call this after the context has ended."""
+        return clients_without_update(Reader(self._folder).read().result.contributions)
 
     def _store_outcome(self, error: object, *_: object) -> None:
         """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""

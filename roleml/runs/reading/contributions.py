@@ -55,6 +55,13 @@ def count_contributions(rows: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     return counter.by_actor()
 
 
+def clients_without_update(contributions: Mapping[str, int]) -> list[str]:
+    """Return the clients that have no update in the model. A run that merges no updates has none."""
+    if not any(contributions.values()):
+        return []
+    return [client for client, count in contributions.items() if not count]
+
+
 def describe_imbalance(contributions: Mapping[str, int]) -> str:
     """Return a text on the clients that have no update in the model, and on a few that dominate, or ""."""
     counts = +Counter(contributions)
@@ -62,7 +69,7 @@ def describe_imbalance(contributions: Mapping[str, int]) -> str:
     if not total:
         return ""
     texts = []
-    absent = [client for client in contributions if client not in counts]
+    absent = clients_without_update(contributions)
     if absent:
         texts.append(
             f"only {len(counts):,} of {len(contributions):,} clients, with no update from {some_of(absent)}"

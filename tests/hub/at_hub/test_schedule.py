@@ -366,6 +366,14 @@ def test_no_run_begins_before_its_devices_have_seen_a_new_key(fleet: Fleet) -> N
     assert fleet.after() == ["running"]
 
 
+def test_a_finished_run_does_not_count_a_site_without_an_update(fleet: Fleet) -> None:
+    ticket = fleet.add()
+    fleet.after()
+    fleet.tell(HUB, parts={ticket.token: Activity("finished", without_update=["lab2"])})
+    assert fleet.after() == ["finished"]
+    assert run_view(fleet, ticket, 0).present == 2
+
+
 def test_a_site_that_failed_in_every_round_does_not_count_even_if_it_says_so_late(fleet: Fleet) -> None:
     ticket = fleet.add()
     fleet.after()
