@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from roleml.hub.at_user.downloads import without_round
-from roleml.hub.common.status_text import plain_error
+from roleml.hub.common.status_text import describe_classes, plain_error
 from roleml.hub.site_rules.rules import ANY
 from roleml.runs.notes import Line
+from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import number
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.result import Site
 from roleml.runs.report.result import result_of
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
+from roleml.shared.collections.nested import value_at
 
 #: the devices' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
@@ -24,6 +26,9 @@ def summary_lines(run: Run) -> Iterator[Line]:
 
     result = run.result
     yield from score_lines(result, baseline_of_totals(result.scores.headline, result.classes))
+    model = value_at(run.description and run.description.details, OPTIONS, "model")
+    if model == "trees" and result.classes and not result.by_client:  # no study has printed their classes
+        yield "note", describe_classes(result.classes)
     yield from data_set_lines(result.sites)
     yield from cost_lines(result.cost)
     yield from (("warning", text) for text in _warnings(run) if not _repeats_failure(text, result.sites))

@@ -35,19 +35,16 @@ from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import DeviceView, RunView
-from roleml.hub.common.status_text import abbreviate_names
+from roleml.hub.common.status_text import abbreviate_names, describe_classes
 from roleml.hub.common.submission import NoSampleError, Submission
 from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
 from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
-from roleml.library.data.strings import some
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.usage import CommandError
-
-_MOST_CLASSES = 20
 
 
 class Preparation:
@@ -245,10 +242,7 @@ class Preparation:
         inputs = ", ".join(column["name"] for column in schema["inputs"])
         self._say(f"the study of {sites} gives the inputs {inputs}{to_reuse}")
         if schema["task"] == "classification" and not draft.options.get("classes"):
-            classes = schema["classes"]
-            self._say(
-                f"note: the sites have {len(classes)} classes: {some(map(repr, classes), _MOST_CLASSES)}"
-            )
+            self._say(f"note: {describe_classes(schema['classes'])}")
         return schema
 
     def _wait_for_result(self, client: HubClient, number: int, after_interruption: str) -> Any:

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
 from roleml.library.recorder.progress import clock
 from roleml.shared.printable import printable
-from roleml.shared.units import counted
+from roleml.shared.units import counted, some_of
 
 MOST_NAMES = 8
 #: the words between the obstacles in one refusal
@@ -19,6 +19,7 @@ ALSO = ". Also, "
 _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 #: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
 _PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
+_MOST_CLASSES = 20
 
 
 def progress_cells(run: RunView) -> list[str]:
@@ -31,6 +32,11 @@ def progress_cells(run: RunView) -> list[str]:
     if not run.hosts:
         return [run.position, metric, "", ""]
     return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'device')}", clock(run.seconds)]
+
+
+def describe_classes(classes: Sequence[str]) -> str:
+    """Return the note with the classes of all sites, which shows whether their labels differ."""
+    return f"the sites have {len(classes)} classes: {some_of(list(map(repr, classes)), _MOST_CLASSES)}"
 
 
 def state_and_refusals(run: RunView) -> list[str]:

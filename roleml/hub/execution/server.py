@@ -22,6 +22,7 @@ from roleml.experiments.saved_model import save_predictor, saved_in
 from roleml.experiments.unfinished import check_finished
 from roleml.hub.common.checksums import CHANGED_SITES, changed_data_warning, site_checksum
 from roleml.hub.common.messages import HUB
+from roleml.hub.common.status_text import describe_classes
 from roleml.hub.common.submission import RECORDER, Study
 from roleml.hub.execution.journal import (
     data_checksums,
@@ -36,14 +37,17 @@ from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.floors import has_effect
+from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.recorder.logs import LOGS
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.rounds.stopping import leave_best_so_far
+from roleml.library.trees.forest import Forest
 from roleml.runs.folder import RUN
-from roleml.runs.notes import add_notes
+from roleml.runs.notes import RunNotes, add_notes
+from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.reading.contributions import clients_without_update
 from roleml.runs.reading.reader import Reader
@@ -188,11 +192,22 @@ class Server(ExitStack):
         if error is None and self._outcome is not None:
             self._store_caveats(self._outcome.result)
             require_written(text for actor in self._actors.values() for text in unwritten(actor))
+            self._store_classes_of_trees()
             end_run(self._judged, self._run, self._outcome, self._study.predictor)
         elif BEST_SO_FAR in self._run.details:
             self._store_caveats(self._run.result)
             if self._study.predictor is not None:
                 save_predictor(self._judged, self._folder, self._study.predictor)
+
+    def _store_classes_of_trees(self) -> None:
+        """Store the classes that trees have found at the sites. Other models have them in their schema."""
+        file = self._folder / MODEL_FILE
+        if value_at(self._run.details, OPTIONS, "model") != "trees" or not file.exists():
+            return
+        classes = Forest.load(file).classes
+        if classes:
+            notes = RunNotes.read(self._folder).with_lines([("note", describe_classes(classes))])
+            replace(notes, classes=classes).write(self._folder)
 
     def _store_caveats(self, result: object) -> None:
         """Store the caveats that follow from the rules and the data of the run's sites."""

@@ -47,7 +47,10 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
                 f"the column {target!r} has the classes {first!r} and {second!r}; use one spelling"
             )
     if len(classes) == 1:
-        raise ValueError(f"the column {target!r} has only the class {classes[0]!r}; choose another 'target'")
+        raise ValueError(
+            f"the column {target!r} has only the class {classes[0]!r}; choose another 'target', "
+            "or check whether the sites' rule 'min_count' leaves out a rare class"
+        )
     if options.scale_pos_weight != 1 and len(classes) != 2:
         raise option_error("scale_pos_weight", "needs a target with two classes; remove it")
     del inputs[target]

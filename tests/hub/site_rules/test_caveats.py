@@ -84,6 +84,28 @@ def test_a_silent_site_counts_by_its_rule_if_the_run_can_have_classes(tmp_path: 
         assert rare_row_caveats(study_of(config, tmp_path), omissions) == []
 
 
+def test_trees_name_the_classes_of_sites_with_different_labels(sites: Sites) -> None:
+    for name, labels in zip(NAMES, ("01", ("no", "yes", "yes", "yes")), strict=True):
+        rows = [f"{number},{labels[number % len(labels)]}" for number in range(200)]
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,readmitted", *rows]))
+    seen = sites.run(trees(scores=["confusion"]), SAFE_RULES)
+    run = Reader(seen.folder).read()
+    assert run.result.classes == ["0", "1", "no", "yes"]
+    summary = dict(summary_lines(run))
+    assert summary["baseline"].endswith("'yes'")
+    assert run.notes.texts("note") == [summary["note"]]
+    assert seen.activity["without_update"] == []
+
+
+def test_the_server_tells_the_hub_which_site_has_no_update(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("ROLEML_KEYS")
+    seen = sites.run(network_run(updates=None, per_round=0.5), {})
+    [[trainer]] = filter(None, (entry.participants for entry in RecordReader(seen.folder / RECORD).new()))
+    assert seen.activity["without_update"] == [name for name in NAMES if name != trainer.actor_name]
+
+
 def write_few_ill_patients(sites: Sites) -> None:
     for name, ill in zip(NAMES, (10, 0), strict=True):
         rows = [f"{30 + number % 41},{'yes' if number < ill else 'no'}" for number in range(100)]

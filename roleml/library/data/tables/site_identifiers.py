@@ -68,7 +68,7 @@ def withheld_identifiers(
                 f"it withholds the column {name!r}, which looks like an identifier; name it only in 'group' "
                 "or 'ignore', or ask the site's owner to allow it"
             )
-        warn_once(logger, f"it withholds the column {name!r}, which looks like an identifier")
+        warn_once(logger, f"a site withholds the column {name!r}, which looks like an identifier")
         withheld.append(name)
     return withheld
 
