@@ -69,6 +69,14 @@ def declared(value: object, name: str) -> Any:
     return cautious
 
 
+def may_be_edited(cls: type) -> bool:
+    """Return True unless a class is the library's own.
+
+    No declaration can tell: an edited copy of a released file declares all that the original does.
+    """
+    return not cls.__module__.startswith("roleml.library.")
+
+
 def validation_data(role: Role) -> Element[Any] | None:
     """Return the element `dataset_validation` of a role, if it is implemented and meant for the library.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import json
 import logging
 import random
@@ -30,7 +31,6 @@ from roleml.library.updates.step import Stage, Step
 from roleml.shared.executors import ElasticPool, shared_pool
 from roleml.simulation import Experiment, run
 from roleml.simulation.groups import backend, loops, trainer
-from roleml.simulation.groups.blueprint import Blueprint
 from roleml.simulation.groups.tasks import ClientTask
 from roleml.simulation.groups.trainer import GroupTrainer
 from tests.actors import DEADLINE_S
@@ -571,16 +571,26 @@ def test_a_round_fails_if_all_clients_do(groups):
         simulate(configuration({"kind": "none", "client": "text"}))
 
 
-def test_no_role_is_made_for_a_client(groups, monkeypatch):
-    monkeypatch.setattr(EpochTrainer, "attach", None)
-    assert simulate(configuration(clients=2)).result["weights"]
+def test_a_group_runs_the_guards_of_the_role_itself_without_an_actor(groups, monkeypatch):
+    hosts = []
+    monkeypatch.setattr(EpochTrainer, "_accept_steps", lambda role, *_: hosts.append(role.base))
+    assert simulate(configuration(clients=2, rounds=1)).result["weights"]
+    assert len(hosts) == 2
+    assert set(hosts) == {client.workloads["trainer"] for client in groups[0].roster.created.values()}
 
 
-@pytest.mark.parametrize("role", ["epoch", "record-trainer", "roleml.library.trainers.alone.LoneTrainer"])
-def test_a_local_training_has_each_task_of_the_role_that_it_replaces(role):
-    options = {"epsilon": 1.0, "epochs": 1} if role == "record-trainer" else {}
-    blueprint = Blueprint("trainer", {"class": role, "options": options})
-    assert set(blueprint.role_class.tasks.values()) <= set(dir(blueprint.training_class))
+def test_the_code_of_an_edited_copy_of_the_trainer_runs(groups, tmp_path, monkeypatch):
+    source = Path(inspect.getfile(EpochTrainer)).read_text(encoding="utf-8")
+    edited = source.replace("self.planner(), num_epochs,", "self.planner(), 2 * num_epochs,")
+    (tmp_path / "twice_the_epochs.py").write_text(edited, encoding="utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    config = configuration(clients=2)
+    config["roles"]["client.*"]["trainer"]["class"] = "twice_the_epochs.EpochTrainer"
+    weights = simulate(config).result["weights"]
+    assert not groups
+    config = configuration(clients=2)
+    config["roles"]["server"]["configurator"] = {"class": "configurator", "options": {"num_epochs": 2}}
+    assert weights == simulate(config).result["weights"]
 
 
 @pytest.mark.parametrize("cores", [1, 3])

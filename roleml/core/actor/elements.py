@@ -50,6 +50,7 @@ class ElementInstance(Generic[T]):
 
     Threads may call it at the same time. Under `ONCE` and `ONCE_EAGER` they share one object: one thread
     constructs and initialises it while the others wait. Under `EVERY_CALL` each call gets its own object.
+    Pass `has_defaults` if `impl` is already a result of `with_defaults`.
 
     Raises:
         RuntimeError: neither the implementation nor the declaration provides an object.
@@ -66,9 +67,11 @@ class ElementInstance(Generic[T]):
         workdir: str | PathLike[str] | None = None,
         seed: str | None = None,
         seeded_like: str | None = None,
+        has_defaults: bool = False,
     ) -> None:
         self.name = f"{role_name}.{element_name}"
-        self._options = options = impl.with_defaults(element)
+        options = impl if has_defaults else impl.with_defaults(element)
+        self._options = options
         self._recipe = Recipe(self.name, element, options, workdir, seed, seeded_like)
         self._holder = Holder()
         self._is_retired = False

@@ -156,6 +156,7 @@ def _accepted(method: Callable[..., Any]) -> frozenset[str] | None:
 
 def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handler:
     """Return the handler for a method. It leaves out names that are not in `accepted`, if that is given."""
+    takes_any_name = _accepted(method) is None
 
     @functools.wraps(method)
     def handler(*given: Any, **keywords: Any) -> Any:
@@ -165,7 +166,7 @@ def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handl
                 if accepted is not None and not (accepted.issuperset(args) and accepted.issuperset(payloads)):
                     args = {name: value for name, value in args.items() if name in accepted}
                     payloads = {name: value for name, value in payloads.items() if name in accepted}
-                if ROUND_HINT in args and _accepted(method) is not None:
+                if ROUND_HINT in args and not takes_any_name:
                     args = {name: value for name, value in args.items() if name != ROUND_HINT}
                 return method(self, caller, **args, **payloads)
         return method(*given, **keywords)

@@ -64,7 +64,7 @@ def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
     settings: list[Any] = []
     for layer in layers:
         for name, value in vars(layer).items():
-            if isinstance(value, float | bool) and name != "training":
+            if isinstance(value, (float, bool)) and name != "training":
                 settings.append(value)
     is_random = getattr(data, "is_random", False) is True
     data_kind = (type(data), is_random, getattr(data, "transform_types", ()))

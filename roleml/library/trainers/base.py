@@ -21,8 +21,6 @@ from roleml.library.rounds.local_training import ParamLoader
 from roleml.library.trainers.local_testing import LocalTester
 from roleml.library.trainers.saved_state import params_to_save
 
-SENDS_ONLY_NOISE = "protects its data, and sends nothing but updates with noise"
-
 
 class BaseModelMaintainer(Role):
     """A role that keeps a model. Only one handler uses the model at a time: each one holds `lock`.
@@ -57,7 +55,9 @@ class BaseModelMaintainer(Role):
 
     def require_public(self) -> None:
         """Raise CallerError if this role is private."""
-        self.require(not self.private, f"{self.id} {SENDS_ONLY_NOISE}")
+        self.require(
+            not self.private, f"{self.id} protects its data, and sends nothing but updates with noise"
+        )
 
     def quiescent(self) -> AbstractContextManager[Any]:
         return self.lock

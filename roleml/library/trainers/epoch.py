@@ -41,6 +41,8 @@ class EpochTrainer(SummingTrainer):
     """False if this very class does not use the model's gradients after a round, so they may be freed."""
     counts_its_dataset = True
     """True if `get_data_size` only counts the samples. Otherwise, its result is the weight of an answer."""
+    #: False if the epochs are not those of the model's own `train`, so that no stack can compute them
+    _can_be_stacked = True
 
     #: the current or last epoch, counted from 0 over all calls; -1 before the first
     current_epoch: int
@@ -75,8 +77,11 @@ class EpochTrainer(SummingTrainer):
         return self.updates.private
 
     def state_dict(self) -> dict[str, Any]:
-        generators = shuffling_states(self.dataset, self.current_epoch)
-        return {**super().state_dict(), **self.__local.state_dict(), "generators": generators}
+        return {**super().state_dict(), **self._state_without_model()}
+
+    def _state_without_model(self) -> dict[str, Any]:
+        """Return the count of epochs, and the states of the algorithm, the update steps and the shuffling."""
+        return {**self.__local.state_dict(), "generators": shuffling_states(self.dataset, self.current_epoch)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)

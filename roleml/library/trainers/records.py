@@ -5,118 +5,26 @@ from __future__ import annotations
 import copy
 import math
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import islice
 from typing import Any
 
 from roleml.core.logs import warn_once
 from roleml.library.compat import declared
 from roleml.library.floors import spend
-from roleml.library.rounds.local_training import LocalTrainer, Request
+from roleml.library.rounds.local_training import Request
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
 from roleml.library.updates.accountant import Accountant, required_multiplier
-from roleml.library.updates.sender import Sender
 from roleml.shared.errors import option_error
 from roleml.shared.training_time import pace_training
 
-PROTECTS_RECORDS = "protects its records, and sends nothing but updates with noise"
 DEFAULT_DELTA = 1e-5
 DEFAULT_NORM = 1.0
 
 
-class RecordPrivacy:
-    """A mixin that trains with DP-SGD, and keeps the account of the privacy budget."""
-
-    updates: Sender
-
-    def _set_budget(self, epsilon: float, epochs: int, delta: float, norm: float) -> None:
-        """Check and keep the options of `RecordTrainer`. Call this in the constructor."""
-        for name, value in {"epsilon": epsilon, "epochs": epochs, "norm": norm}.items():
-            if not 0 < value < math.inf:
-                raise option_error(name, f"is {value}; write a number above 0")
-        if not 0 < delta < 1:
-            raise option_error("delta", f"is {delta}; write a small probability, such as 0.00001")
-        self.epsilon = epsilon
-        self.epochs = epochs
-        self.norm = norm
-        self.accountant = Accountant(delta)
-        #: the noise multiplier, by the number of steps in an epoch
-        self._multipliers: dict[int, float] = {}
-        self.__is_checked = False
-
-    def _with_spent_epsilon(self, answer: dict[str, Any]) -> dict[str, Any]:
-        """Return an answer of `train2` with `epsilon_of_records`, unless the client has not trained."""
-        if answer["update"] is None:
-            return answer
-        return {**answer, "epsilon_of_records": self._spent}
-
-    @property
-    def _spent(self) -> float:
-        """The epsilon so far. In secure sums it is the budget, since its digits reveal the number of rows."""
-        return float(self.epsilon) if self.updates.summed else self.accountant.epsilon
-
-    def _private_epochs(
-        self, owner: Any, training: LocalTrainer, num_epochs: int, options: dict[str, Any]
-    ) -> Iterator[tuple[dict[str, float], float]]:
-        """Train while the budget lasts, and yield the public metrics and the seconds of each epoch.
-
-        `owner` has the client's `id` and `logger`, and the elements `model`, `dataset` and `planner`.
-        """
-        model = owner.model()
-        batches = owner.dataset()
-        check_model(model)
-        if not (hasattr(batches, "dataset") and getattr(batches, "batch_size", None)):
-            raise TypeError(
-                f"{owner.id} draws its own batches; give it the constructor 'data', or a DataLoader"
-            )
-        if not self.__is_checked:
-            check_independence(model, batches.dataset)
-            self.__is_checked = True
-            own = getattr(type(model), "train", None)
-            if own is not None and not declared(model, "trains_as_usual"):
-                warn_once(
-                    owner.logger,
-                    f"{own.__qualname__} is never called: to protect records, RoleML has its own training "
-                    "loop, which uses only the model's module, optimiser and loss",
-                )
-        steps = math.ceil(len(batches.dataset) / batches.batch_size)
-        for hyperparams in islice(owner.planner().make_plan(num_epochs, **options), num_epochs):
-            began_s = time.perf_counter()
-            if (multiplier := self._spend(steps)) is None:
-                warn_once(
-                    owner.logger, f"{owner.id} has spent its epsilon of {self.epsilon:g}, and trains no more"
-                )
-                break
-            training.epoch += 1
-            with model.adjusted(**hyperparams):
-                train_privately(model, batches.dataset, steps, self.norm, multiplier)
-            pace_training(len(batches.dataset), time.perf_counter() - began_s)
-            metrics = {"epsilon": self._spent}
-            if not self.updates.summed:
-                metrics["noise_multiplier"] = multiplier
-            yield metrics, time.perf_counter() - began_s
-
-    def _spend(self, steps: int) -> float | None:
-        """Count an epoch, and return its noise multiplier. Return None if it would exceed the budget."""
-        if steps not in self._multipliers:
-            total, probability = steps * self.epochs, 1 / steps if steps > 1 else None
-            self._multipliers[steps] = required_multiplier(
-                self.epsilon, self.accountant.delta, total, probability
-            )
-        after = copy.deepcopy(self.accountant)
-        for _ in range(steps):
-            after.add(self._multipliers[steps], ["record"], 1 / steps if steps > 1 else None)
-        if after.epsilon > self.epsilon * (1 + 1e-9):
-            return None
-        if not spend(self._multipliers[steps], 1 / steps if steps > 1 else None, steps):
-            return None
-        self.accountant = after
-        return self._multipliers[steps]
-
-
-class RecordTrainer(EpochTrainer, RecordPrivacy):
+class RecordTrainer(EpochTrainer):
     """A trainer of torch models that adds noise in each step, and keeps the account of its own budget.
 
     It protects its records from the server, too. It reveals their number, and neither losses nor tests. Its
@@ -126,6 +34,7 @@ class RecordTrainer(EpochTrainer, RecordPrivacy):
     answers_in_sums = made_on_demand = trains_in_groups = True
     honours = EpochTrainer.honours
     reads_gradients = False
+    _can_be_stacked = False
 
     def __init__(
         self,
@@ -144,23 +53,91 @@ class RecordTrainer(EpochTrainer, RecordPrivacy):
             options: see `EpochTrainer`.
         """
         super().__init__(**options)
-        self._set_budget(epsilon, epochs, delta, norm)
+        for name, value in {"epsilon": epsilon, "epochs": epochs, "norm": norm}.items():
+            if not 0 < value < math.inf:
+                raise option_error(name, f"is {value}; write a number above 0")
+        if not 0 < delta < 1:
+            raise option_error("delta", f"is {delta}; write a small probability, such as 0.00001")
+        self.epsilon = epsilon
+        self.epochs = epochs
+        self.norm = norm
+        self.accountant = Accountant(delta)
+        #: the noise multiplier, by the number of steps in an epoch
+        self._multipliers: dict[int, float] = {}
+        self.__is_checked = False
 
-    def state_dict(self) -> dict[str, Any]:
-        return {**super().state_dict(), "accountant": self.accountant.state_dict()}
+    def _state_without_model(self) -> dict[str, Any]:
+        return {**super()._state_without_model(), "accountant": self.accountant.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
         self.accountant.load_state_dict(state_dict["accountant"])
 
     def require_public(self) -> None:
-        self.require(False, f"{self.id} {PROTECTS_RECORDS}")
+        self.require(False, f"{self.id} protects its records, and sends nothing but updates with noise")
 
     def _take_part(self, request: Request) -> dict[str, Any]:
-        return self._with_spent_epsilon(super()._take_part(request))
+        answer = super()._take_part(request)
+        if answer["update"] is None:
+            return answer
+        return {**answer, "epsilon_of_records": self._spent}
+
+    @property
+    def _spent(self) -> float:
+        """The epsilon so far. In secure sums it is the budget, since its digits reveal the number of rows."""
+        return float(self.epsilon) if self.updates.summed else self.accountant.epsilon
 
     def _train(self, num_epochs: int, options: dict[str, Any], prefix: str) -> dict[str, Any]:
-        for metrics, seconds in self._private_epochs(self, self.local_training(), num_epochs, options):
-            self.metrics.log(self.current_epoch + 1, **metrics, seconds=seconds)
+        """Train while the budget lasts, and report only the public metrics of each epoch."""
+        model = self.model()
+        batches = self.dataset()
+        check_model(model)
+        if not (hasattr(batches, "dataset") and getattr(batches, "batch_size", None)):
+            raise TypeError(
+                f"{self.id} draws its own batches; give it the constructor 'data', or a DataLoader"
+            )
+        if not self.__is_checked:
+            check_independence(model, batches.dataset)
+            self.__is_checked = True
+            own = getattr(type(model), "train", None)
+            if own is not None and not declared(model, "trains_as_usual"):
+                warn_once(
+                    self.logger,
+                    f"{own.__qualname__} is never called: to protect records, RoleML has its own training "
+                    "loop, which uses only the model's module, optimiser and loss",
+                )
+        steps = math.ceil(len(batches.dataset) / batches.batch_size)
+        for hyperparams in islice(self.planner().make_plan(num_epochs, **options), num_epochs):
+            began_s = time.perf_counter()
+            if (multiplier := self._spend(steps)) is None:
+                warn_once(
+                    self.logger, f"{self.id} has spent its epsilon of {self.epsilon:g}, and trains no more"
+                )
+                break
+            self.current_epoch += 1
+            with model.adjusted(**hyperparams):
+                train_privately(model, batches.dataset, steps, self.norm, multiplier)
+            pace_training(len(batches.dataset), time.perf_counter() - began_s)
+            metrics = {"epsilon": self._spent}
+            if not self.updates.summed:
+                metrics["noise_multiplier"] = multiplier
+            self.metrics.log(self.current_epoch + 1, **metrics, seconds=time.perf_counter() - began_s)
             self.epoch_completed.emit(args={**metrics, "epoch": self.current_epoch})
         return {}
+
+    def _spend(self, steps: int) -> float | None:
+        """Count an epoch, and return its noise multiplier. Return None if it would exceed the budget."""
+        if steps not in self._multipliers:
+            total, probability = steps * self.epochs, 1 / steps if steps > 1 else None
+            self._multipliers[steps] = required_multiplier(
+                self.epsilon, self.accountant.delta, total, probability
+            )
+        after = copy.deepcopy(self.accountant)
+        for _ in range(steps):
+            after.add(self._multipliers[steps], ["record"], 1 / steps if steps > 1 else None)
+        if after.epsilon > self.epsilon * (1 + 1e-9):
+            return None
+        if not spend(self._multipliers[steps], 1 / steps if steps > 1 else None, steps):
+            return None
+        self.accountant = after
+        return self._multipliers[steps]

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
@@ -20,8 +19,6 @@ from roleml.library.secure.means import metric_terms
 from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.updates.sender import Sender
-
-REVEALS_ONLY_SUMS = "protects its data, and reveals values only in secure sums"
 
 _within_sum = ContextVar("within_sum", default=False)
 
@@ -44,51 +41,33 @@ class SummingTrainer(BaseModelMaintainer, Summand):
     def require_public(self) -> None:
         super().require_public()
         summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
-        self.require(not summed, f"{self.id} {REVEALS_ONLY_SUMS}")
+        self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
 
     @Task()
     def evaluate_for_sum(self, caller: RoleInstanceID, args: Args, payloads: Payloads) -> dict[str, Any]:
         """Test a model like `evaluate`, but return only the `part`, and a `receipt` if there are samples."""
         with self.lock, for_sum():
             answer = self.evaluate(caller, args, payloads)  # type: ignore[arg-type]  # as a handler
-            hold = partial(self.hold, caller, threshold=self.updates.threshold)
-            return hold_evaluation(answer, args, payloads, hold)
+            samples, metrics = checked_test(answer)
+            receipt = None
+            if samples:
+                tally = Tally(args.get("scores", ()))
+                tally.add(answer.get("tally", {}))
+                terms = metric_terms(samples, metrics) | tally.to_terms()
+                request = ["evaluate", dict(args), dict(payloads)]
+                receipt = self.hold(caller, terms, request=request, threshold=self.updates.threshold)
+            return {"part": answer.get("part"), "receipt": receipt}
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         super()._report_test({} if _within_sum.get() else metrics)
 
     def _accept_steps(self, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None) -> None:
-        if self.has_keys:
-            require_secure_sum(self.id, caller, steps)
+        if self.has_keys and not any(step["name"] == "secure-sum" for step in steps or ()):
+            raise CallerError(
+                f"{self.id} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
+                f"option 'updates' of {caller}"
+            )
         self.updates.prepare(caller, steps)
-
-
-def require_secure_sum(
-    client: RoleInstanceID, caller: RoleInstanceID, steps: Sequence[Mapping[str, Any]] | None
-) -> None:
-    """Raise CallerError unless a request to a client with signing keys has the step `secure-sum`."""
-    if not any(step["name"] == "secure-sum" for step in steps or ()):
-        raise CallerError(
-            f"{client} has signing keys ({KEYS}), so it sends no single updates; add secure-sum to the "
-            f"option 'updates' of {caller}"
-        )
-
-
-def hold_evaluation(
-    answer: Mapping[str, Any], args: Args, payloads: Payloads, hold: Callable[..., Any]
-) -> dict[str, Any]:
-    """Keep an answer of the task `evaluate` for a secure sum, and return the answer of `evaluate_for_sum`.
-
-    `args` and `payloads` are the request. `hold` keeps terms and returns a receipt, like `Summand.hold`.
-    """
-    samples, metrics = checked_test(answer)
-    receipt = None
-    if samples:
-        tally = Tally(args.get("scores", ()))
-        tally.add(answer.get("tally", {}))
-        terms = metric_terms(samples, metrics) | tally.to_terms()
-        receipt = hold(terms, request=["evaluate", dict(args), dict(payloads)])
-    return {"part": answer.get("part"), "receipt": receipt}
 
 
 def update_for_sum(

@@ -39,13 +39,21 @@ class Sender:
         """The steps that the last caller asked for."""
 
     @property
+    def _has_steps(self) -> bool:
+        return bool(self.required or self.pipeline.steps)
+
+    @property
     def private(self) -> bool:
         """True if a step protects this role, which then sends nothing but updates: see `Step.private`."""
+        if not self._has_steps:
+            return False
         return self.pipeline.private or any(spec.cls.private for spec in self.required)
 
     @property
     def summed(self) -> bool:
         """True if this role reveals its values only in secure sums."""
+        if not self._has_steps:
+            return False
         return bool(self.pipeline.secure) or any(spec.cls.stage == Stage.SUM for spec in self.required)
 
     @property
@@ -61,6 +69,8 @@ class Sender:
         Raises:
             CallerError: a required step is missing, or this role does not have the same steps.
         """
+        if not request and not self._has_steps:
+            return
         request = request or ()
         self._role.require(not (text := self.objection(self._role.id, caller, request)), text)
         specs = self._specs(request)
@@ -106,10 +116,11 @@ class Sender:
             CallerError: there are steps, but no model.
             ValueError: see `Pipeline.pack`.
         """
-        self._role.require(
-            model is not None or not self.pipeline,
-            f"the steps {self.pipeline.names} need the server's model; send it in the payload 'update'",
-        )
+        if model is None:
+            self._role.require(
+                not self.pipeline,
+                f"the steps {self.pipeline.names} need the server's model; send it in the payload 'update'",
+            )
         packed, self.metrics = self.pipeline.pack(params, model, self._role)
         return packed
 

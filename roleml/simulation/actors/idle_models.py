@@ -119,7 +119,7 @@ class IdleModels:
             self.end_use(role, {name: getattr(role, name) for name in type(role).elements.values()})
 
     def begin_use(self, role: object) -> None:
-        """Keep the models of a role, or of a client's training in a group, in memory until `end_use`."""
+        """Keep the models of a role in memory until `end_use`."""
         with self._lock:
             self._running[role] += 1
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor, mailbox_of, when_pickled
@@ -37,13 +37,11 @@ from roleml.simulation.actors.idle_models import IdleModels
 from roleml.simulation.actors.movable import ActorStates
 from roleml.simulation.actors.pickle_warnings import PickleWarnings
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
+from roleml.simulation.groups.workload import Workload
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.network import SimulatedTransport
 from roleml.simulation.simulated_devices.pacing import Pacer
 from roleml.simulation.simulated_devices.timeline import Timeline
-
-if TYPE_CHECKING:
-    from roleml.simulation.groups.training import ClientTraining
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -269,16 +267,16 @@ class SimulatedProcess:
             unless_failed.pop_all()
 
     @contextmanager
-    def _mark_client_busy(self, training: ClientTraining) -> Iterator[None]:
+    def _mark_client_busy(self, workload: Workload) -> Iterator[None]:
         """Count a client of the group as busy within a block, and keep its models in memory."""
         use_one_thread_of_torch()
-        key = self._feed.begin_client_task(training.workload.profile.name)
-        self._idle.begin_use(training)
+        key = self._feed.begin_client_task(workload.profile.name)
+        self._idle.begin_use(workload.role)
         try:
             yield
             self._feed.work_done += 1
         finally:
-            self._idle.end_use(training, training.workload.used_elements.copy())
+            self._idle.end_use(workload.role, workload.elements)
             self._feed.end_client_task(key)
 
     def _log_client_metrics(self, client: RoleInstanceID, step: int, values: Mapping[str, Any]) -> None:

@@ -11,27 +11,12 @@ from roleml.core.actor.callers import Callers
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.role import RoleBuilder
 from roleml.core.logs import warn_once
-from roleml.core.role.elements import Element, ElementImplementation
+from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.naming import to_standardized_name
-from roleml.shared.importing import load_definition
 
 logger = logging.getLogger("roleml.simulation")
 
-_ROLES = "roleml.library.trainers"
-_GROUPS = "roleml.simulation.groups"
-#: For each trainer role, the class that does its work in a group. Importing them needs NumPy or torch.
-#: A subclass or an edited copy of a role is not listed, since a group would skip its code.
-_TRAINING_CLASSES = {
-    f"{_ROLES}.epoch.EpochTrainer": f"{_GROUPS}.training.ClientTraining",
-    f"{_ROLES}.alone.LoneTrainer": f"{_GROUPS}.training.BaselineTraining",
-    f"{_ROLES}.records.RecordTrainer": f"{_GROUPS}.record_training.RecordTraining",
-}
 _ARGUMENTS = "constructor_args"
-
-
-def group_can_replace(role_class: type | None) -> bool:
-    """Return True if a group trainer can do the work of this role class without an instance of it."""
-    return role_class is not None and _dotted_name(role_class) in _TRAINING_CLASSES
 
 
 class Blueprint:
@@ -50,8 +35,6 @@ class Blueprint:
             warn_once(logger, str(warning))
         assert builder.role_class is not None
         self.role_class = builder.role_class
-        #: `ClientTraining` or a subclass
-        self.training_class = load_definition(_TRAINING_CLASSES[_dotted_name(self.role_class)])
         self.callers: Callers | None = None
         if builder.callers is not None:
             self.callers = Callers(builder.callers)
@@ -67,11 +50,6 @@ class Blueprint:
     def fits(self, spec: Any) -> bool:
         """Return True if this blueprint also holds for another client, given its trainer's configuration."""
         return self._is_reusable and are_equal_plain_values(_without_argument_values(spec), self._outline)
-
-    def declaration(self, element_name: str) -> Element[Any]:
-        """Return the declaration of an element in the trainer's role class."""
-        declaration: Element[Any] = getattr(self.role_class, self.role_class.elements[element_name])
-        return declaration
 
     def implementations_for(self, spec: Any) -> dict[str, ElementImplementation]:
         """Return the implementation of each element, with the arguments in one client's configuration."""
@@ -131,7 +109,3 @@ def _without_argument_values(spec: Any) -> Any:
     if not outlines:
         return spec
     return {**spec, "impl": {**spec["impl"], **outlines}}
-
-
-def _dotted_name(cls: type) -> str:
-    return f"{cls.__module__}.{cls.__qualname__}"

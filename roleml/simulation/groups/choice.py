@@ -20,11 +20,11 @@ from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
-from roleml.library.compat import declared
+from roleml.library.compat import declared, may_be_edited
 from roleml.names import with_released_names
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.backend import Placement
-from roleml.simulation.groups.blueprint import complete_implementations, group_can_replace
+from roleml.simulation.groups.blueprint import complete_implementations
 from roleml.simulation.groups.division import divide
 from roleml.simulation.groups.reports import replace_group_calls
 from roleml.simulation.groups.roster import Configs
@@ -128,7 +128,7 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
         for role in roles:
             if names[0] not in grouping.trainers:
                 continue
-            reason = _why_role_is_needed(role)
+            reason = _why_actor_is_needed(role)
             if reason:
                 movable = {}
                 if experiment.remote_workers:
@@ -137,9 +137,10 @@ def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> 
     return grouping
 
 
-def _why_role_is_needed(trainer: RoleBuilder) -> str:
-    """Return why the user's code needs an instance of a client's role, which a group lacks, or ""."""
-    if not group_can_replace(trainer.role_class):
+def _why_actor_is_needed(trainer: RoleBuilder) -> str:
+    """Return why the user's code needs an actor for a client's role, or ""."""
+    assert trainer.role_class is not None
+    if may_be_edited(trainer.role_class):  # stacks would skip its code, and it may keep a borrowed model
         return "is a trainer of your own"
     from roleml.library.models.own_code import OwnCode  # these need NumPy
     from roleml.library.updates.pipeline import STEPS, read_steps

@@ -115,7 +115,7 @@ class Lender:
 
 
 class Borrower:
-    """One client's use of a `Lender`. Use it while you hold the lock of the client's training."""
+    """One client's use of a `Lender`. Use it while you hold the lock of the client's role."""
 
     __slots__ = ("_layer_modes", "_returned_names", "_workload", "lender", "owns_model")
 
@@ -135,7 +135,9 @@ class Borrower:
         names = sent_weight_names(message)
         shared = None
         if names:
-            shared = self.lender.lend(self._workload.model, names, is_new_client=not self._returned_names)
+            shared = self.lender.lend(
+                self._workload.elements["model"], names, is_new_client=not self._returned_names
+            )
         if shared is None:
             return self._run_without_borrowing(names, task)
         shared.enter(self._layer_modes)
@@ -146,7 +148,7 @@ class Borrower:
             self._layer_modes, has_other_changes = shared.leave()
             self.owns_model = has_other_changes or self._may_algorithm_refer_to(shared, answer)
             if not self.owns_model:
-                self._workload.model.swap(None)
+                self._workload.elements["model"].swap(None)
                 self._returned_names = names
                 self.lender.take_back(shared)
         return answer
@@ -167,7 +169,7 @@ class Borrower:
 
     def _may_algorithm_refer_to(self, shared: Shared, answer: Any) -> bool:
         """Return True if the client's algorithm may have kept a part of a model, or put it into `answer`."""
-        memory = self._workload.round_memory.resident
+        memory = self._workload.elements["round-memory"].resident
         if memory is None or declared(memory.algorithm, "keeps_only_copies"):
             return False
         from roleml.library.models.own_code import OwnCode  # needs NumPy
@@ -181,7 +183,7 @@ class Borrower:
         Raises:
             CallerError: the task has used weights that went back with a borrowed model.
         """
-        element = self._workload.model
+        element = self._workload.elements["model"]
         if names and self._layer_modes:
             from roleml.library.models.torch.sharing import set_modes  # needs torch
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from roleml.core.actor import rng_state
 from roleml.core.role.elements import ConstructStrategy
 from roleml.simulation.groups.roster import Roster
-from roleml.simulation.groups.tasks import ClientTask, training_for
+from roleml.simulation.groups.tasks import ClientTask, workload_for
 from roleml.simulation.groups.workload import Workload
 
 logger = logging.getLogger("roleml.simulation")
@@ -32,11 +32,11 @@ def prepare_new_clients(roster: Roster, tasks: Sequence[ClientTask]) -> None:
         if task.target.actor_name in roster.created:
             continue
         try:
-            workload = training_for(roster.get_or_create(task.target.actor_name), task).workload
+            workload = workload_for(roster.get_or_create(task.target.actor_name), task)
         except Exception:  # the client's task raises it again
             logger.debug("%s cannot be created in advance", task.target, exc_info=True)
             continue
-        _set_up_elements(workload)
+        _construct_default_elements(workload)
         if _is_dataset_repeatable(workload):
             seeded_workloads.append(workload)
     if seeded_workloads:
@@ -48,12 +48,10 @@ def prepare_new_clients(roster: Roster, tasks: Sequence[ClientTask]) -> None:
                 _construct_dataset(workload)
 
 
-def _set_up_elements(workload: Workload) -> None:
-    """Set up the elements that a training uses, without running any code of the user."""
-    workload.element("model")
-    workload.element("dataset")
+def _construct_default_elements(workload: Workload) -> None:
+    """Construct those elements of a training that run no code of the user."""
     for name in ("planner", "round-memory"):
-        element = workload.element(name)
+        element = workload.elements.get(name)
         if element is not None and name not in workload.blueprint.configured_elements:
             element()
 
@@ -68,7 +66,7 @@ def _is_dataset_repeatable(workload: Workload) -> bool:
 def _construct_dataset(workload: Workload) -> None:
     try:
         with workload.ctx.activate():
-            workload.dataset()
+            workload.role.dataset()
     except (Exception, SystemExit):  # the client's task raises it again
         logger.debug("the dataset of %s cannot be constructed in advance", workload.id, exc_info=True)
-        workload.dataset.swap(None)  # so that the next attempt gets the same seed
+        workload.elements["dataset"].swap(None)  # so that the next attempt gets the same seed

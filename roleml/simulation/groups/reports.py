@@ -29,8 +29,8 @@ def client_report(client: ClientRecord, group_report: Report) -> Report:
     return {
         **group_report,
         "actor": client.ctx.profile.name,
-        "roles": {name: _describe_training(client, name) for name in client.trainings},
-        "running": {name: client.stats.running(name) for name in client.trainings},
+        "roles": {name: _describe_workload(client, name) for name in client.workloads},
+        "running": {name: client.stats.running(name) for name in client.workloads},
         "relationships": {name: sorted(map(str, members)) for name, members in relationships.items()},
         "sent": {"messages": answer_count, "nbytes": sent_bytes.total()},
         "links": dict(sent_bytes),
@@ -39,13 +39,13 @@ def client_report(client: ClientRecord, group_report: Report) -> Report:
     }
 
 
-def _describe_training(client: ClientRecord, role_name: str) -> dict[str, Any]:
-    """Return a report's entry for the role whose work one of the client's trainings does."""
-    training = client.trainings[role_name]
-    role_class = training.workload.blueprint.role_class
+def _describe_workload(client: ClientRecord, role_name: str) -> dict[str, Any]:
+    """Return a report's entry for one of the client's roles."""
+    workload = client.workloads[role_name]
+    role_class = workload.blueprint.role_class
     running_count = len(client.stats.running(role_name))
     entry = describe_role(role_name, role_class, client.stats, "READY", running_count)
-    entry["events"] = {channel: training.event_counts[channel] for channel in role_class.events}
+    entry["events"] = dict(workload.event_counts)
     return entry
 
 

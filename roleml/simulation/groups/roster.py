@@ -7,24 +7,18 @@ import threading
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.actor.handler_stats import HandlerStats
-from roleml.core.builders.errors import placed
 from roleml.core.context import ActorProfile, Context, Relationships, RoleInstanceID
 from roleml.simulation.groups.blueprint import Blueprint
 from roleml.simulation.groups.lending import Borrower, Lender
-from roleml.simulation.groups.workload import Workload
-
-if TYPE_CHECKING:
-    from roleml.simulation.groups.training import ClientTraining
+from roleml.simulation.groups.workload import LogMetrics, Workload
 
 #: the configuration of each actor or client, by name
 Configs = Mapping[str, Mapping[str, Any]]
-#: records the metrics of a client, given its id, the step and the values
-LogMetrics = Callable[[RoleInstanceID, int, Mapping[str, Any]], object]
 
 
 @dataclass(slots=True)
@@ -43,9 +37,9 @@ class ClientRecord:
     #: the context that the client's actor would have
     ctx: Context
     stats: HandlerStats
-    #: by the name of the configured role; the option `baselines` gives a client a second training
-    trainings: dict[str, ClientTraining] = field(default_factory=dict)
-    #: for the trainings that may borrow a model
+    #: by the name of the configured role; the option `baselines` gives a client a second role
+    workloads: dict[str, Workload] = field(default_factory=dict)
+    #: for the roles that may borrow a model
     borrowers: dict[str, Borrower] = field(default_factory=dict)
     #: by caller, name of the role, and task
     traffic: defaultdict[tuple[RoleInstanceID, str, str], Traffic] = field(
@@ -94,61 +88,55 @@ class Roster:
         client = ClientRecord(ctx, HandlerStats(ctx))
         with ctx.activate():
             for role_name, spec in config["roles"].items():
-                client.trainings[role_name] = self._create_training(ctx, role_name, spec)
+                client.workloads[role_name] = self._create_workload(ctx, role_name, spec)
             if config.get("checkpoint") or config.get("resume"):
                 client.checkpoints = _open_checkpoints(client, config)  # they hold the client's own model
             else:
                 self._add_borrowers(client)
         return client
 
-    def _create_training(self, ctx: Context, role_name: str, spec: Any) -> ClientTraining:
+    def _create_workload(self, ctx: Context, role_name: str, spec: Any) -> Workload:
         blueprint = self._blueprints.get(role_name)
         if blueprint is None or not blueprint.fits(spec):
             blueprint = Blueprint(role_name, spec)
             self._blueprints[role_name] = blueprint
-        training_class: type[ClientTraining] = blueprint.training_class
-        workload = Workload(ctx, role_name, blueprint, spec)
-        if not isinstance(spec, Mapping) or not spec.get("options"):
-            return training_class(workload, self._log_metrics)
-        with placed(("roles", role_name, "options"), None):
-            return training_class(workload, self._log_metrics, **spec["options"])
+        return Workload(ctx, role_name, blueprint, spec, self._log_metrics)
 
     def _add_borrowers(self, client: ClientRecord) -> None:
-        """Let each training of a client borrow models, if its model is configured like the first client's."""
-        for role_name, training in client.trainings.items():
-            implementation = training.workload.implementations["model"]
+        """Let each role of a client borrow models, if its model is configured like the first client's."""
+        for role_name, workload in client.workloads.items():
+            implementation = workload.implementations["model"]
             if role_name not in self._lenders:
                 self._lenders[role_name] = Lender(implementation)
             lender = self._lenders[role_name]
-            if lender.has_models_like(implementation):
-                client.borrowers[role_name] = Borrower(lender, training.workload)
+            if "model" in workload.elements and lender.has_models_like(implementation):
+                client.borrowers[role_name] = Borrower(lender, workload)
 
 
 def _open_checkpoints(client: ClientRecord, config: Mapping[str, Any]) -> Checkpoints:
-    """Open the checkpoint file that the client's actor would have, and restore its trainings from it."""
+    """Open the checkpoint file that the client's actor would have, and restore its roles from it."""
     folder = None
     if config.get("checkpoint"):
         folder = os.path.join(client.ctx.workdir, config["checkpoint"])
-    elements = _CheckpointedElements(client.trainings)
-    checkpoints = Checkpoints(
-        folder, config["name"], client.trainings, elements, resume=bool(config.get("resume"))
-    )
+    elements = _CheckpointedElements(client.workloads)
+    roles = {name: workload.role for name, workload in client.workloads.items()}
+    checkpoints = Checkpoints(folder, config["name"], roles, elements, resume=bool(config.get("resume")))
     checkpoints.start()
-    for role_name in client.trainings:
+    for role_name in client.workloads:
         checkpoints.restore(role_name)
     return checkpoints
 
 
 @dataclass(frozen=True)
 class _CheckpointedElements:
-    """The elements of a client's trainings, in the form of `SavedElements`."""
+    """The elements of a client's roles, in the form of `SavedElements`."""
 
-    trainings: Mapping[str, ClientTraining]
+    workloads: Mapping[str, Workload]
 
     def find(self, name: str, element_name: str) -> ElementInstance[Any] | None:
-        return self.trainings[name].workload.element(element_name)
+        return self.workloads[name].elements.get(element_name)
 
     def states(self, name: str) -> dict[str, dict[str, Any]]:
-        elements = self.trainings[name].workload.all_elements()
+        elements = self.workloads[name].elements
         states = {element_name: element.state_dict() for element_name, element in elements.items()}
         return {element_name: state for element_name, state in states.items() if state}

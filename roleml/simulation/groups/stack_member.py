@@ -6,14 +6,13 @@ import copy
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from roleml.core.logs import warn_once
-from roleml.core.role.base import Role
 from roleml.library.data.views import DatasetView
 from roleml.library.rounds.local_training import LocalTrainer, Request, plan_of, trained_ahead
 from roleml.library.rounds.seeding import seeded_training
-from roleml.simulation.groups.training import ClientTraining
+from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
     from roleml.library.models.torch.stacking import Epoch, Weights
@@ -32,17 +31,16 @@ def warn_not_stacked(reason: str) -> None:
 class StackMember:
     """The epochs that a stack trains for one client's request, from `weights`, with FedProx's `mu`."""
 
-    def __init__(
-        self, training: ClientTraining, data: Any, request: Request, weights: Weights, mu: float
-    ) -> None:
-        self._training = training
+    def __init__(self, workload: Workload, data: Any, request: Request, weights: Weights, mu: float) -> None:
+        self._workload = workload
+        self._training = workload.role.local_training()
         self._data = data
         self._weights = weights
         self._proximal_term = (mu, weights) if mu else None
-        self._planner = training.workload.planner()
+        self._planner = workload.role.planner()
         self._plan = plan_of(self._planner, request.num_epochs, copy.deepcopy(request.options))
         self._request = request
-        self._epoch_before_request = training.epoch
+        self._epoch_before_request = self._training.epoch
         #: the metrics and the seconds of each epoch that the stack has trained
         self._results: list[tuple[dict[str, float], float]] = []
         #: the options and the batches of an epoch that has begun, and that the stack has not trained
@@ -65,15 +63,14 @@ class StackMember:
         """
         from roleml.library.models.torch.stacking import NO_MODEL, Epoch  # needs torch
 
-        workload = self._training.workload
         step = self._epoch_before_request + len(self._results) + 1
         try:
-            with workload.ctx.activate():
+            with self._workload.ctx.activate():
                 options = next(self._plan, None)
                 if options is None:
                     return None
                 # only the data draw numbers here, so a placeholder stands for the model
-                seeded = seeded_training(cast("Role", workload), step, NO_MODEL, self._data)
+                seeded = seeded_training(self._workload.role, step, NO_MODEL, self._data)
                 with seeded, self._training.passes.over(self._data) as batches:
                     prefetched = _PrefetchedBatches(self._data, batches, MOST_DATA_BYTES / stack_size)
         except Exception as error:  # noqa: BLE001  # the client's task raises it
@@ -106,7 +103,7 @@ class StackMember:
         """Within a block, let the client's training take the stack's epochs instead of computing them."""
         token = trained_ahead.set(self._finish_epochs)
         try:
-            with self._training.lock:
+            with self._workload.role.lock:
                 yield
         finally:
             trained_ahead.reset(token)
@@ -134,7 +131,14 @@ class StackMember:
 
     def answer_without_model(self, params: dict[str, Any]) -> dict[str, Any]:
         """Report the stack's epochs, and return the client's answer with its `finished_params`."""
-        return self._training.answer(_FinishedModel(params), self._training.workload.dataset(), self._request)
+        role: Any = self._workload.role
+        finished = _FinishedModel(params)
+        element = role.model
+        role.model = lambda: finished  # the element would construct a model for this client
+        try:
+            return self._training.answer(finished, role.dataset(), self._request)
+        finally:
+            role.model = element
 
     def _finish_epochs(self, training: LocalTrainer, model: Any, prefix: str) -> dict[str, Any] | None:
         """Give the model the stack's result, and train the remaining epochs. Return the last metrics."""

@@ -28,8 +28,8 @@ from roleml.shared.accounting.scopes import current_scope
 from roleml.simulation.groups.roster import ClientRecord, Roster
 from roleml.simulation.groups.stack_answers import StackAnswers
 from roleml.simulation.groups.stack_member import StackMember, warn_not_stacked
-from roleml.simulation.groups.tasks import ClientTask, MarkBusy, has_stored_answer, run_task, training_for
-from roleml.simulation.groups.training import ClientTraining
+from roleml.simulation.groups.tasks import ClientTask, MarkBusy, has_stored_answer, run_task, workload_for
+from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
     from roleml.library.models.torch.stacking import Stacker, Weights
@@ -145,48 +145,48 @@ class StackTrainer:
 
         `shared_weights` is a cache: clients that borrow a model for the same request start alike.
         """
-        training = training_for(client, task)
+        workload = workload_for(client, task)
         if has_stored_answer(client, task):
             return None
-        if not training.can_be_stacked:
-            warn_not_stacked(f"their role is a {training.workload.blueprint.role_class.__qualname__}")
+        if not workload.role._can_be_stacked:
+            warn_not_stacked(f"their role is a {workload.blueprint.role_class.__qualname__}")
             return None
         request = Request.of(task.caller, task.message)
         algorithm = request.algorithm or Algorithm.spec
-        mu = self._proximal_mu({**algorithm, "type": training.algorithms[algorithm["type"]]})
+        mu = self._proximal_mu({**algorithm, "type": workload.role.algorithms[algorithm["type"]]})
         if mu is None:
             warn_not_stacked(f"the algorithm {algorithm['type']} trains in its own way")
             return None
-        training.accept(request)
-        data = training.workload.dataset()
+        workload.role.local_training().accept(request)
+        data = workload.role.dataset()
         if count_samples(data) == 0:
             return None
 
         borrower = client.borrowers.get(task.target.instance_name)
         key: Hashable = task.target
         if borrower is not None and borrower.will_borrow(task.message):
-            key = (borrower.lender, id(request.update), training.private)
+            key = (borrower.lender, id(request.update), workload.role.private)
         if key not in shared_weights:
-            with self._mark_busy(training), training.lock:
+            with self._mark_busy(workload), workload.role.lock:
                 if borrower is None:
-                    shared_weights[key] = self._load_first_weights(training, request)
+                    shared_weights[key] = self._load_first_weights(workload, request)
                 else:
                     shared_weights[key] = borrower.run_with_model(
-                        task.message, lambda _: self._load_first_weights(training, request)
+                        task.message, lambda _: self._load_first_weights(workload, request)
                     )
         weights = shared_weights[key]
         if weights is None:
             return None
-        return StackMember(training, data, request, weights, mu)
+        return StackMember(workload, data, request, weights, mu)
 
-    def _load_first_weights(self, training: ClientTraining, request: Request) -> Weights | None:
+    def _load_first_weights(self, workload: Workload, request: Request) -> Weights | None:
         """Load a request into the client's model. Return its weights, or None if no stack can train it."""
-        model = training.workload.model()
+        model = workload.role.model()
         if not declared(model, "trains_in_stacks"):
             warn_not_stacked(f"their model, a {type(model).__qualname__}, trains in its own way")
             return None
-        training.load(model, request.update, request.caller)
-        with model.fixed_statistics() if training.private else nullcontext():
+        workload.role.local_training().load(model, request.update, request.caller)
+        with model.fixed_statistics() if workload.role.private else nullcontext():
             return self._stacker.start(model)
 
     def _proximal_mu(self, algorithm: dict[str, Any]) -> float | None:

@@ -64,7 +64,7 @@ class StateExporter:
     def export(self, client: ClientRecord) -> State:
         """Return the state of a client whose task has ended."""
         objection = ""
-        if any(training.updates.summed for training in client.trainings.values()):
+        if any(workload.role.updates.summed for workload in client.workloads.values()):
             objection = HAS_MASKS
         if self.folder is not None:
             return State(self.read_unsent_checkpoint(client.ctx.profile.name), objection)
@@ -101,9 +101,9 @@ class StateExporter:
 
     def _export_without_model(self, client: ClientRecord) -> State:
         parts = {}
-        for role_name, training in client.trainings.items():
-            with training.lock:
-                elements = training.workload.all_elements()
+        for role_name, workload in client.workloads.items():
+            with workload.role.lock:
+                elements = dict(workload.elements)
                 objection = objection_to_elements(elements)
                 if objection:
                     return State(None, objection)
@@ -112,7 +112,8 @@ class StateExporter:
                     return State(None, HAS_OWN_MODEL)
                 del elements["model"]
                 element_states = {name: element.state_dict() for name, element in elements.items()}
-                parts[role_name] = (borrower.state_dict(), training.state_without_model(), element_states)
+                role_state = workload.role._state_without_model()
+                parts[role_name] = (borrower.state_dict(), role_state, element_states)
         return encode_state(parts)
 
 
@@ -131,12 +132,12 @@ def restore_state(client: ClientRecord, content: bytes) -> None:
     """Give a new client without checkpoints the content of a `State` from another process."""
     parts = Codec().decode(Body.from_frame(content))
     with client.ctx.activate():
-        for role_name, (borrower_state, training_state, element_states) in parts.items():
-            training = client.trainings[role_name]
+        for role_name, (borrower_state, role_state, element_states) in parts.items():
+            workload = client.workloads[role_name]
             client.borrowers[role_name].load_state_dict(borrower_state)
-            for name, element in training.workload.all_elements().items():
+            for name, element in workload.elements.items():
                 element.load_state_dict(element_states.get(name, {}))
-            training.load_state_dict(training_state)
+            workload.role.load_state_dict(role_state)
 
 
 def objection_to_elements(elements: Mapping[str, ElementInstance[Any]]) -> str:

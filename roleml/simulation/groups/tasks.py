@@ -1,4 +1,4 @@
-"""One client's part of a group's task: a method call on its local training."""
+"""One client's part of a group's task: a call of a handler of its trainer role."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from roleml.core.actor.callers import require_allowed
 from roleml.core.actor.calls import missing_channel_error, record_failure
@@ -18,12 +18,10 @@ from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.simulation.groups.roster import ClientRecord
-
-if TYPE_CHECKING:
-    from roleml.simulation.groups.training import ClientTraining
+from roleml.simulation.groups.workload import Workload
 
 #: Returns a context in which the simulation counts a client as busy, and keeps its model in memory.
-MarkBusy = Callable[["ClientTraining"], AbstractContextManager[None]]
+MarkBusy = Callable[[Workload], AbstractContextManager[None]]
 
 _IMMUTABLE_TYPES = frozenset({type(None), bool, int, float, str})
 
@@ -40,16 +38,16 @@ class ClientTask(NamedTuple):
     request_bytes: int
 
 
-def training_for(client: ClientRecord, task: ClientTask) -> ClientTraining:
-    """Return the training that a task addresses. Raises CallerError if it is missing, or bars the caller."""
+def workload_for(client: ClientRecord, task: ClientTask) -> Workload:
+    """Return the workload that a task addresses. Raises CallerError if it is missing, or bars the caller."""
     actor_name, role_name = task.target
-    training = client.trainings.get(role_name)
-    if training is None:
+    workload = client.workloads.get(role_name)
+    if workload is None:
         raise CallerError(f"actor {actor_name} hosts no role named {role_name!r}")
-    callers = training.workload.blueprint.callers
+    callers = workload.blueprint.callers
     if callers is not None:
         require_allowed(client.ctx, callers, task.caller, task.target, task.channel)
-    return training
+    return workload
 
 
 def has_stored_answer(client: ClientRecord, task: ClientTask) -> bool:
@@ -63,21 +61,21 @@ def run_task(
 ) -> tuple[Any, int]:
     """Return a client's answer to a task, and its payload bytes. Raises what the client's actor would.
 
-    A `shortcut` returns the answer in place of the training's method.
+    A `shortcut` returns the answer in place of the role's handler.
     """
-    training = training_for(client, task)
+    workload = workload_for(client, task)
     role_name = task.target.instance_name
-    role_class = training.workload.blueprint.role_class
+    role_class = workload.blueprint.role_class
     method_name = role_class.tasks.get(task.channel)
     if method_name is None:
         raise missing_channel_error(role_class, task.target, task.channel, "task")
     traffic = client.traffic[task.caller, role_name, task.channel]
     traffic.calls += 1
     traffic.request_bytes += task.request_bytes
-    with mark_busy(training), training.lock, client.stats.handling(role_name, task.channel) as began_s:
+    with mark_busy(workload), workload.role.lock, client.stats.handling(role_name, task.channel) as began_s:
         try:
             if shortcut is None:
-                answer = _call_method(client, training, method_name, task)
+                answer = _call_method(client, workload, method_name, task)
             else:
                 answer = shortcut()
         except (Exception, SystemExit) as error:  # the user's code may raise anything
@@ -88,18 +86,18 @@ def run_task(
     return answer, answer_bytes
 
 
-def _call_method(client: ClientRecord, training: ClientTraining, method_name: str, task: ClientTask) -> Any:
-    """Call a training's method with a borrowed model, or with its own model and then save a checkpoint."""
+def _call_method(client: ClientRecord, workload: Workload, method_name: str, task: ClientTask) -> Any:
+    """Call a role's handler with a borrowed model, or with its own model and then save a checkpoint."""
+    handler = getattr(workload.role, method_name)
 
     def call(has_borrowed_model: bool) -> Any:
         message = _private_copy(task.message, shares_arrays=has_borrowed_model)
-        return getattr(training, method_name)(task.caller, message)
+        return handler(task.caller, message.args, message.payloads)
 
     role_name = task.target.instance_name
     if role_name in client.borrowers:
         return client.borrowers[role_name].run_with_model(task.message, call)
     if client.checkpoints is not None:
-        handler = getattr(training.workload.blueprint.role_class, method_name)
         saves = getattr(handler, MARK).checkpoint
         if saves or task.key:
             task_id = uuid.uuid4().hex

@@ -17,9 +17,10 @@ from roleml.simulation.groups.loops import ClientLoops
 from roleml.simulation.groups.preparation import prepare_new_clients
 from roleml.simulation.groups.replies import ReplyWriter
 from roleml.simulation.groups.reports import client_report
-from roleml.simulation.groups.roster import Configs, LogMetrics, Roster
+from roleml.simulation.groups.roster import Configs, Roster
 from roleml.simulation.groups.states import StateExporter, restore_state
 from roleml.simulation.groups.tasks import ClientTask, MarkBusy, run_task
+from roleml.simulation.groups.workload import LogMetrics
 
 if TYPE_CHECKING:
     from roleml.simulation.groups.stacked import StackTrainer
@@ -38,7 +39,7 @@ FEW_CLIENTS = 200
 class GroupTrainer(Role):
     """A role that stands for many clients. A `ClientPool` sends it one task for all of them.
 
-    A client is neither an actor nor a role, but a `ClientTraining` with its own name, data, seeds and state.
+    A client is not an actor, but a `Workload`: a trainer role with its own name, data, seeds and state.
 
     Args:
         configs: the configuration that each client's actor would have, by name.
@@ -147,7 +148,7 @@ class GroupTrainer(Role):
     def client_ids(self) -> list[RoleInstanceID]:
         """Return the ids of the trainers of all clients, whether or not they have been created."""
         first = self.roster.get_or_create(next(iter(self.roster.configs)))
-        return [RoleInstanceID(name, role) for name in self.roster.configs for role in first.trainings]
+        return [RoleInstanceID(name, role) for name in self.roster.configs for role in first.workloads]
 
     def close(self, timeout_s: float) -> None:
         """Cancel the open calls, and wait for their running clients. Afterwards, no checkpoints are saved."""

@@ -1,85 +1,80 @@
-"""The name, the model and the data of one simulated client."""
+"""The trainer role of one simulated client, with its model and its data, but without an actor."""
 
 from __future__ import annotations
 
-import logging
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, cast
 
 from roleml.core.actor.elements import ElementInstance
+from roleml.core.builders.errors import placed
 from roleml.core.context import Context, RoleInstanceID
-from roleml.core.role.exceptions import CallerError
-from roleml.core.role.naming import to_standardized_name
+from roleml.core.role.base import Role, RoleHost
+from roleml.core.role.metrics import METRICS
+from roleml.core.role.types import Message
 from roleml.simulation.groups.blueprint import Blueprint
 
+if TYPE_CHECKING:
+    from roleml.library.trainers.epoch import EpochTrainer
 
-class _LazyElement:
-    """An attribute of a `Workload` that sets up the element of its name when it is first read."""
-
-    def __set_name__(self, owner: type, attribute: str) -> None:
-        self._attribute = attribute
-        self._element_name = to_standardized_name(attribute)
-
-    def __get__(self, workload: Workload, owner: type) -> Any:
-        # as in a role, an element without an implementation remains its declaration, which refuses calls
-        element = workload.element(self._element_name) or workload.blueprint.declaration(self._element_name)
-        setattr(workload, self._attribute, element)
-        return element
+#: records the metrics of a client, given its id, the step and the values
+LogMetrics = Callable[[RoleInstanceID, int, Mapping[str, Any]], object]
 
 
 class Workload:
-    """A client's identity and elements, which its `LocalTrainer` reads where it would read those of a role.
+    """A client's trainer role, and as much of a `RoleHost` as a role with `trains_in_groups` uses.
 
     The elements have the seeds and the checkpoint states that they would have in an actor.
 
     Args:
         ctx: the context that the client's actor would have.
-        name: the name that its trainer role would have.
-        spec: the configuration of that role.
+        name: the name of the role.
+        spec: the configuration of the role.
     """
 
-    model = _LazyElement()
-    dataset = _LazyElement()
-    dataset_test = _LazyElement()
-    dataset_validation = _LazyElement()
-    planner = _LazyElement()
-    round_memory = _LazyElement()
-
-    def __init__(self, ctx: Context, name: str, blueprint: Blueprint, spec: Any) -> None:
+    def __init__(
+        self, ctx: Context, name: str, blueprint: Blueprint, spec: Any, log_metrics: LogMetrics
+    ) -> None:
         self.ctx = ctx
         self.profile = ctx.profile
-        self.name = name
         self.id = RoleInstanceID(ctx.profile.name, name)
-        self.logger = logging.getLogger(f"roleml.roles.{name}")
         self.blueprint = blueprint
         self.implementations = blueprint.implementations_for(spec)
-        #: the elements that have been set up, by name
-        self.used_elements: dict[str, ElementInstance[Any]] = {}
+        self.role = cast("EpochTrainer", _make_role(blueprint.role_class, name, spec))
+        self.role.attach(name, cast("RoleHost", self))
+        #: the implemented elements, by name; each constructs its object when it is first called
+        self.elements: dict[str, ElementInstance[Any]] = {}
+        #: how often the role has emitted each event, for the client's report
+        self.event_counts = dict.fromkeys(self.role.events, 0)
+        self._log_metrics = log_metrics
+        self._implement_elements()
 
-    def element(self, name: str) -> ElementInstance[Any] | None:
-        """Return the element with a name such as `dataset-test`, or None if it is not implemented."""
-        if name in self.used_elements:
-            return self.used_elements[name]
-        implementation = self.implementations.get(name)
-        if implementation is None or not implementation.provides_object:
-            return None
-        element = ElementInstance(
-            self.name,
-            name,
-            self.blueprint.declaration(name),
-            implementation,
-            workdir=self.ctx.workdir,
-            seed=f"{self.ctx.seed}/{self.profile.name}" if self.ctx.seeded else None,
-            seeded_like=self.blueprint.role_class._seeded_like.get(name),
-        )
-        return self.used_elements.setdefault(name, element)
+    def _implement_elements(self) -> None:
+        role = self.role
+        seed = f"{self.ctx.seed}/{self.profile.name}" if self.ctx.seeded else None
+        for name, implementation in self.implementations.items():
+            if implementation.provides_object:
+                attribute = role.elements[name]
+                self.elements[name] = ElementInstance(
+                    self.id.instance_name,
+                    name,
+                    getattr(role, attribute),
+                    implementation,
+                    workdir=self.ctx.workdir,
+                    seed=seed,
+                    seeded_like=role._seeded_like.get(name),
+                    has_defaults=True,
+                )
+                setattr(role, attribute, self.elements[name])
 
-    def all_elements(self) -> dict[str, ElementInstance[Any]]:
-        """Return all implemented elements by name. This does not construct their objects."""
-        for name in self.implementations:
-            self.element(name)
-        return dict(self.used_elements)
+    def emit(self, name: str, channel_name: str, message: Message) -> None:
+        """Count an event of the role, and record it if it has metrics. Nobody subscribes to the others."""
+        self.event_counts[channel_name] += 1
+        if channel_name == METRICS:
+            self._log_metrics(self.id, message.args["step"], message.args["values"])
 
-    def require(self, condition: Any, message: str = "handler assertion failed") -> None:
-        """Raise CallerError with the message unless the condition holds, like `Role.require`."""
-        if not condition:
-            raise CallerError(message)
+
+def _make_role(role_class: type[Role], name: str, spec: Any) -> Role:
+    if not isinstance(spec, Mapping) or not spec.get("options"):
+        return role_class()
+    with placed(("roles", name, "options"), None):
+        return role_class(**spec["options"])

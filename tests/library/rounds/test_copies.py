@@ -268,6 +268,19 @@ def test_only_compat_asks_for_the_module_or_the_overridden_methods_of_a_class():
     assert found - HARMLESS_QUESTIONS == set()
 
 
+def test_groups_know_no_trainer_by_its_path():
+    """A table of paths may be far from the function that reads `__module__`, where the search misses it."""
+    found = set()
+    for file in (LIBRARY.parent / "simulation/groups").glob("*.py"):
+        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+            match node:
+                case ast.Attribute(attr="__module__"):
+                    found.add(file.name)
+                case ast.Constant(value=str(text)) if text.startswith(("roleml.library", "__module__")):
+                    found.add(file.name)
+    assert found == set()
+
+
 def test_a_declaration_does_not_hold_for_a_method_that_a_subclass_overrides():
     class Same(ArrayDictAverager):
         pass
