@@ -108,7 +108,6 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
     "rounds": {
         ".aggregation": ["Aggregation"],
         ".answers": ["Answer", "Answers", "messages_for"],
-        ".local_training": ["LocalTrainer", "Request"],
         ".partial_sum": ["PartialSum"],
         ".participation": ["Participation", "answers_needed"],
         ".pool": ["ClientPool"],
@@ -121,6 +120,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
     "trainers": {
         ".epoch": ["EpochTrainer"],
         ".gradient": ["GradientsTrainer"],
+        ".local_training": ["LocalTrainer", "Request"],
     },
     "updates": {
         ".merger": ["UnpackingMerger"],
@@ -161,6 +161,6 @@ def export_lazily(package: str, modules: dict[str, str] | None = None) -> None:
         return getattr(importlib.import_module(modules[name]), name)
 
     def list_names() -> list[str]:
-        return sorted({*namespace, *modules})
+        return sorted({*namespace, *modules, *namespace.get("__all__", ())})
 
     namespace.update(__getattr__=import_name, __dir__=list_names)

@@ -66,11 +66,15 @@ STORED_PATHS: dict[str, str] = {
     "roleml.library.algorithms.scaffold": "roleml.library.federated.algorithm",
     "roleml.library.analytics": "roleml.library.tables",
     "roleml.library.external_validation": "roleml.library.testing",
+    "roleml.library.models.torch.stacks.losses": "roleml.library.models.torch.stacked_losses",
     "roleml.library.peers.meeting.Arrival": "roleml.library.roles.peers.meeting.Arrival",
     "roleml.library.peers.meeting.Outcome": "roleml.library.roles.peers.meeting.Outcome",
-    "roleml.library.rounds.current_client.Client": "roleml.library.scripts.loop.Client",
+    "roleml.library.trainers.current_client.Client": "roleml.library.scripts.loop.Client",
     "roleml.library.rounds.schedules": "roleml.library.federated.schedules",
     "roleml.library.script_clients": "roleml.library.scripts",
+    "roleml.library.trainers.local_training": "roleml.library.rounds.local_training",
+    "roleml.library.trainers.memory": "roleml.library.rounds.memory",
+    "roleml.library.trainers.planner": "roleml.library.rounds.planner",
 }
 
 

@@ -19,7 +19,7 @@ from roleml.core.actor import rng_state
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
 from roleml.library.models.torch import training_steps
-from roleml.library.rounds.local_training import LocalTrainer
+from roleml.library.trainers.local_training import LocalTrainer
 from roleml.simulation.groups import lending
 from tests.federated.varied_modules import CLASSES, EXAMPLES, FEATURES, WORDS, Example
 from tests.programs import ROOT

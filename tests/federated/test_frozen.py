@@ -13,7 +13,7 @@ from torch import nn
 
 from roleml import federated
 from roleml.library.models.torch.frozen import checksum
-from roleml.library.rounds.local_training import LocalTrainer
+from roleml.library.trainers.local_training import LocalTrainer
 
 X = torch.randn(96, 4, generator=torch.Generator().manual_seed(1))
 Y = X[:, :3].argmax(1)

@@ -11,12 +11,12 @@ from unittest.mock import MagicMock, Mock
 import numpy as np
 import pytest
 
-from roleml.library.rounds.current_client import CLIENT, ROUND, client
 from roleml.library.script_clients import loop, process
 from roleml.library.script_clients.loop import rounds
 from roleml.library.script_clients.process import Script
 from roleml.library.script_clients.ranks import RankAnswer
 from roleml.library.script_clients.rendezvous import FOLDER, Rendezvous
+from roleml.library.trainers.current_client import CLIENT, ROUND, client
 
 
 @pytest.fixture

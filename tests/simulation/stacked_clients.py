@@ -12,7 +12,7 @@ from torch.utils.data import DataLoader, TensorDataset
 from roleml.library.data.batches import in_batches
 from roleml.library.data.templates import XYDataset
 from roleml.library.models.torch.classification import SimpleTorchXYModel
-from roleml.library.rounds.planner import TrainingPlanner
+from roleml.library.trainers.planner import TrainingPlanner
 
 
 class Shrinking(nn.Linear):

@@ -18,8 +18,8 @@ import roleml.essentials as rml
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.algorithms import Algorithm
-from roleml.library.rounds.memory import Memory
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.trainers.memory import Memory
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.yaml_files import load_yaml

@@ -78,7 +78,7 @@ def _why_not_stackable(plan: Plan, model: Any) -> str | None:
         return f"the algorithm {algorithm.spec['type']} trains in its own way"
     if not declared(model, "trains_in_stacks"):
         return "only RoleML's training loop for a torch module and pairs of tensors can be stacked"
-    from roleml.library.models.torch.stacking import why_not_stackable  # needs torch
+    from roleml.library.models.torch.stacks.stacking import why_not_stackable  # needs torch
 
     if plan.data is None:
         return why_not_stackable(model)

@@ -18,7 +18,6 @@ from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.applied_options import OptionCheck, applied_options
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.current_client import round_hint
 from roleml.library.rounds.metrics import Mode
 from roleml.library.rounds.participation import (
     Participation,
@@ -31,8 +30,9 @@ from roleml.library.rounds.presence import LOOK_EVERY_S
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.schedules import Schedule
-from roleml.library.rounds.seeding import LIKE_THE_SERVER
 from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.trainers.current_client import round_hint
+from roleml.library.trainers.seeding import LIKE_THE_SERVER
 from roleml.library.updates.step import Cohort
 from roleml.shared.added import Added
 from roleml.shared.deadline import Deadline

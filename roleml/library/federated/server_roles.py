@@ -11,8 +11,8 @@ from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.client_versions import ClientVersions
-from roleml.library.rounds.current_client import round_hint
 from roleml.library.rounds.round import Round
+from roleml.library.trainers.current_client import round_hint
 from roleml.shared.shares import share_of
 
 SELECTOR = "client-selector"

@@ -1,7 +1,7 @@
 """The parts of a round, for any architecture. docs/write-roles/round-parts.md builds a server from them.
 
 - A `ClientPool` asks clients, and knows which of them are offline.
-- A `LocalTrainer` turns a request into a client's answer.
+- A `LocalTrainer`, of `roleml.library.trainers`, turns a request into a client's answer.
 - An `Aggregation` begins a `PartialSum`, which checks and adds answers, and becomes the next model.
 """
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from roleml.core.actor.meter import counting, restore_caused_bytes
     from roleml.library.rounds.aggregation import Aggregation
     from roleml.library.rounds.answers import Answer, Answers, messages_for
-    from roleml.library.rounds.local_training import LocalTrainer, Request
     from roleml.library.rounds.partial_sum import PartialSum
     from roleml.library.rounds.participation import Participation, answers_needed
     from roleml.library.rounds.pool import ClientPool
@@ -33,10 +32,8 @@ __all__ = [
     "Answers",
     "ClientPool",
     "ForgeryError",
-    "LocalTrainer",
     "PartialSum",
     "Participation",
-    "Request",
     "Round",
     "RoundRunner",
     "TooFewClientsError",

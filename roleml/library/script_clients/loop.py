@@ -18,11 +18,11 @@ from typing import Any
 from roleml.library.data.data import Data, read
 from roleml.library.data.loading import FirstBatch
 from roleml.library.data.options import DIVISION
-from roleml.library.rounds.current_client import CLIENT, ROUND, client
 from roleml.library.rounds.metrics import as_number
 from roleml.library.script_clients.ranks import BatchDivider, RankAnswer
 from roleml.library.script_clients.rendezvous import FOLDER, Place, Rendezvous, place_without_actor
 from roleml.library.script_clients.weights import ArrayWeights, weights_in
+from roleml.library.trainers.current_client import CLIENT, ROUND, client
 from roleml.shared.errors import option_error
 
 #: the environment variable with which a site owner's trial limits `Round.batches` to one batch

@@ -14,9 +14,9 @@ import numpy as np
 from roleml.core.logs import warn_once
 from roleml.library.models.arrays import as_array, as_like
 from roleml.library.models.bases import Kind
-from roleml.library.rounds.current_client import current_round
 from roleml.library.script_clients.ranks import merge_answers
 from roleml.library.script_clients.supervision import RunningScript
+from roleml.library.trainers.current_client import current_round
 from roleml.shared.errors import option_error
 from roleml.shared.launchers import SITE_LAUNCHER, launcher_command
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
-from roleml.library.rounds.current_client import client
 from roleml.library.script_clients.rendezvous import Place
+from roleml.library.trainers.current_client import client
 
 logger = logging.getLogger("roleml.scripts")
 

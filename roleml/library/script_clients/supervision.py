@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.rounds.current_client import CLIENT, ROUND, SEED
 from roleml.library.script_clients.rendezvous import FOLDER, LAUNCHED, Rendezvous
+from roleml.library.trainers.current_client import CLIENT, ROUND, SEED
 from roleml.shared.children import POLL_S, Children, signal_name
 from roleml.shared.launchers import descendants, end_processes
 from roleml.shared.posix import require_posix

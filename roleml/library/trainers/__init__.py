@@ -11,7 +11,8 @@ from roleml.exports import export_lazily
 if TYPE_CHECKING:
     from roleml.library.trainers.epoch import EpochTrainer
     from roleml.library.trainers.gradient import GradientsTrainer
+    from roleml.library.trainers.local_training import LocalTrainer, Request
 
-__all__ = ["EpochTrainer", "GradientsTrainer"]
+__all__ = ["EpochTrainer", "GradientsTrainer", "LocalTrainer", "Request"]
 
 export_lazily(__name__)

@@ -17,8 +17,8 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import Kind, TrainableModel
 from roleml.library.models.entries import Entries
-from roleml.library.rounds.local_training import ParamLoader
 from roleml.library.trainers.local_testing import LocalTester
+from roleml.library.trainers.local_training import ParamLoader
 from roleml.library.trainers.saved_state import params_to_save
 
 

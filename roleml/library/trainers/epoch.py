@@ -14,11 +14,11 @@ from roleml.library.compat import declared
 from roleml.library.data.bases import IterableDataset
 from roleml.library.data.counting import count_samples
 from roleml.library.data.views import DatasetViewFactory
-from roleml.library.rounds.local_training import LocalTrainer, Request, drop_unused_gradients
-from roleml.library.rounds.memory import Memory
-from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.secure.role import HeldTerms
 from roleml.library.trainers.compat import answer_with_own_train
+from roleml.library.trainers.local_training import LocalTrainer, Request, drop_unused_gradients
+from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.saved_state import restore_shuffling, shuffling_states
 from roleml.library.trainers.summing import SummingTrainer, for_sum, update_for_sum
 

@@ -15,8 +15,8 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import GradientsOperableModel
 from roleml.library.models.batch_size import samples_in
-from roleml.library.rounds.seeding import seeded_training
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.seeding import seeded_training
 from roleml.shared.training_time import pace_training, training_pace
 
 

@@ -12,10 +12,10 @@ from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.models.bases import Testable
-from roleml.library.rounds.current_client import as_client
-from roleml.library.rounds.local_training import ParamLoader
 from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
+from roleml.library.trainers.current_client import as_client
+from roleml.library.trainers.local_training import ParamLoader
 
 
 class LocalTester:

@@ -12,10 +12,10 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.library.compat import declared
 from roleml.library.floors import spend
-from roleml.library.rounds.local_training import Request
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
+from roleml.library.trainers.local_training import Request
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.shared.errors import option_error
 from roleml.shared.training_time import pace_training

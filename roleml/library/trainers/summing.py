@@ -12,12 +12,12 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Args, Payloads
-from roleml.library.rounds.local_training import LocalTrainer, Request
 from roleml.library.rounds.metrics import as_number, checked_test, failed_loss
 from roleml.library.scoring.tally import Tally
 from roleml.library.secure.means import metric_terms
 from roleml.library.secure.role import KEYS, Summand
 from roleml.library.trainers.base import BaseModelMaintainer
+from roleml.library.trainers.local_training import LocalTrainer, Request
 from roleml.library.updates.sender import Sender
 
 _within_sum = ContextVar("within_sum", default=False)

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.logs import warn_once
 from roleml.library.data.views import DatasetView
-from roleml.library.rounds.local_training import LocalTrainer, Request, plan_of, trained_ahead
-from roleml.library.rounds.seeding import seeded_training
+from roleml.library.trainers.local_training import LocalTrainer, Request, plan_of, trained_ahead
+from roleml.library.trainers.seeding import seeded_training
 from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
-    from roleml.library.models.torch.stacking import Epoch, Weights
+    from roleml.library.models.torch.stacks.stacking import Epoch, Weights
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -61,7 +61,7 @@ class StackMember:
         Return None if there is no further epoch, or if its batches are too large for a stack. Also return
         None if the planner or the data raise an error, which the client's own task raises later.
         """
-        from roleml.library.models.torch.stacking import NO_MODEL, Epoch  # needs torch
+        from roleml.library.models.torch.stacks.stacking import NO_MODEL, Epoch  # needs torch
 
         step = self._epoch_before_request + len(self._results) + 1
         try:

@@ -23,7 +23,7 @@ from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
 from roleml.library.data.counting import count_samples
-from roleml.library.rounds.local_training import Request
+from roleml.library.trainers.local_training import Request
 from roleml.shared.accounting.scopes import current_scope
 from roleml.simulation.groups.roster import ClientRecord, Roster
 from roleml.simulation.groups.stack_answers import StackAnswers
@@ -32,7 +32,7 @@ from roleml.simulation.groups.tasks import ClientTask, MarkBusy, has_stored_answ
 from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
-    from roleml.library.models.torch.stacking import Stacker, Weights
+    from roleml.library.models.torch.stacks.stacking import Stacker, Weights
 
 
 logger = logging.getLogger("roleml.simulation")
@@ -90,7 +90,7 @@ class StackTrainer:
 
     @cached_property
     def _stacker(self) -> Stacker:
-        from roleml.library.models.torch.stacking import Stacker  # needs torch
+        from roleml.library.models.torch.stacks.stacking import Stacker  # needs torch
 
         return Stacker()
 

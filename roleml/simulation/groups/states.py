@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from roleml.core.actor.checkpoints import SUFFIX
 from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.types import Stateful
-from roleml.library.rounds.planner import FixedTrainingPlanner
+from roleml.library.trainers.planner import FixedTrainingPlanner
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import EncodeError
 from roleml.simulation.groups.roster import ClientRecord
@@ -143,7 +143,7 @@ def restore_state(client: ClientRecord, content: bytes) -> None:
 def objection_to_elements(elements: Mapping[str, ElementInstance[Any]]) -> str:
     """Return a `State.objection` if an element or algorithm may have a state that it cannot export, or ""."""
     from roleml.library.algorithms.registry import unsaved_attributes  # needs NumPy
-    from roleml.library.rounds.memory import Memory
+    from roleml.library.trainers.memory import Memory
 
     loader_class = getattr(sys.modules.get("torch.utils.data"), "DataLoader", list)  # see `shuffling_states`
     exportable = (Stateful, list, tuple, loader_class, FixedTrainingPlanner, type(None))

@@ -17,9 +17,11 @@ from torch.optim.optimizer import register_optimizer_step_post_hook
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.algorithms.fedprox import near
-from roleml.library.models.torch import compat, stack_check, stacking
+from roleml.library.models.torch import compat
 from roleml.library.models.torch.classification import SimpleTorchXYModel
-from roleml.library.models.torch.stacking import Epoch, Stacker
+from roleml.library.models.torch.stacks import check as stack_check
+from roleml.library.models.torch.stacks import stacking
+from roleml.library.models.torch.stacks.stacking import Epoch, Stacker
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.messaging.cancellation import Cancellation
 

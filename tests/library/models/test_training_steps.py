@@ -20,7 +20,7 @@ from roleml.core.actor import rng_state
 from roleml.library.models.torch import training_steps
 from roleml.library.models.torch.train import default_xy_train
 from roleml.library.models.torch.wrapped import ModuleModel
-from roleml.library.rounds.seeding import seeded_training
+from roleml.library.trainers.seeding import seeded_training
 from tests.actors import DEADLINE_S
 
 STEPS = 6

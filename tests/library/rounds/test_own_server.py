@@ -11,8 +11,8 @@ import pytest
 from roleml.core.role.exceptions import TaskCancelledError
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.evaluation import Evaluation
-from roleml.library.rounds.local_training import LocalTrainer
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.trainers.local_training import LocalTrainer
 from roleml.library.updates.step import Cohort
 from roleml.messaging.cancellation import Cancellation
 from tests.actors import DEADLINE_S, Gate, wait_until

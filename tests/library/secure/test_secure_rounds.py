@@ -19,10 +19,10 @@ from roleml.experiments.checks.files import check_file
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
-from roleml.library.rounds.memory import Memory
 from roleml.library.scoring.tally import Tally
 from roleml.library.script_clients.roles import ScriptCoordinator
 from roleml.library.trainers.epoch import EpochTrainer
+from roleml.library.trainers.memory import Memory
 from roleml.library.updates import noise
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort

@@ -11,9 +11,9 @@ import pytest
 import roleml.essentials as rml
 from roleml.core.logs import logged_warnings
 from roleml.library.algorithms import Algorithm
-from roleml.library.rounds.memory import Memory
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.gradient import GradientsTrainer
+from roleml.library.trainers.memory import Memory
 from roleml.library.updates.pipeline import Pipeline
 from tests.actors import DEADLINE_S, Probe, at
 from tests.library.conftest import Host

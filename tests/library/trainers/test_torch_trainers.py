@@ -18,7 +18,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import roleml.essentials as rml
 from roleml.library.data.data import batches
 from roleml.library.models.torch.wrapped import ModuleModel
-from roleml.library.rounds import seeding
+from roleml.library.trainers import seeding
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.records import RecordTrainer

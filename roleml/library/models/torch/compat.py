@@ -1,4 +1,4 @@
-"""Names that earlier releases offered to train many models at once. `stacking.py` does that work."""
+"""Names that earlier releases offered to train many models at once. `stacks/` does that work."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 from torch import nn
 
-from roleml.library.models.torch.stacking import is_large
+from roleml.library.models.torch.stacks.stacking import is_large
 from roleml.library.models.torch.train import default_xy_train
 
 

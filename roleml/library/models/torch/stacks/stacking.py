@@ -36,10 +36,10 @@ from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
 from roleml.library.models.torch.fast_step import has_plain_step
 from roleml.library.models.torch.hooks import step_hooks, tensor_hooks
-from roleml.library.models.torch.stack_check import PlainStep, StackCheck, StepResult, step_result
-from roleml.library.models.torch.stacked_embeddings import SeparateEmbeddings
-from roleml.library.models.torch.stacked_losses import Batch, StackedLosses, WithLoss
-from roleml.library.models.torch.stacked_steps import (
+from roleml.library.models.torch.stacks.check import PlainStep, StackCheck, StepResult, step_result
+from roleml.library.models.torch.stacks.embeddings import SeparateEmbeddings
+from roleml.library.models.torch.stacks.losses import Batch, StackedLosses, WithLoss
+from roleml.library.models.torch.stacks.steps import (
     OPTIMIZERS,
     STEP,
     Tensors,

@@ -33,10 +33,10 @@ from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
-from roleml.library.rounds.current_client import as_client
-from roleml.library.rounds.memory import Memory
-from roleml.library.rounds.planner import FixedTrainingPlanner, TrainingPlanner
-from roleml.library.rounds.seeding import seeded_training
+from roleml.library.trainers.current_client import as_client
+from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
+from roleml.library.trainers.seeding import seeded_training
 from roleml.library.updates.sender import Sender
 from roleml.library.updates.step import Stage
 from roleml.shared.importing import as_class

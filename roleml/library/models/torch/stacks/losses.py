@@ -15,7 +15,7 @@ from torch.func import functional_call, vmap
 from roleml.library.models.torch.batches import CLASS_LOSSES, as_batch, labels_for_loss, loss_of
 from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.hooks import layer_has_hooks
-from roleml.library.models.torch.stacked_steps import Tensors
+from roleml.library.models.torch.stacks.steps import Tensors
 
 #: samples and labels, as arrays or tensors
 Batch = tuple[Any, Any]

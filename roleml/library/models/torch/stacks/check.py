@@ -21,9 +21,9 @@ from roleml.core.actor import rng_state
 from roleml.library.models.own_code import OwnCode
 from roleml.library.models.torch.batches import as_batch
 from roleml.library.models.torch.copies import copy_module
-from roleml.library.models.torch.stacked_embeddings import EMBEDDINGS
-from roleml.library.models.torch.stacked_losses import Batch, WithLoss
-from roleml.library.models.torch.stacked_steps import Tensors
+from roleml.library.models.torch.stacks.embeddings import EMBEDDINGS
+from roleml.library.models.torch.stacks.losses import Batch, WithLoss
+from roleml.library.models.torch.stacks.steps import Tensors
 
 #: The attributes of a tensor that a stack hides, with the values that they have there.
 _HIDDEN = {"torch.Tensor.requires_grad.__get__": False, "torch.Tensor.grad_fn.__get__": None}

@@ -1,0 +1,1 @@
+"""Stacks, which train the models of many clients as one computation. Begin with `stacking`."""
