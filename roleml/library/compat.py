@@ -61,7 +61,7 @@ def declared(value: object, name: str) -> Any:
     """Return what an object or a class declares in an attribute, or the cautious value if it has not."""
     methods, cautious = _IMPLIED[name]
     for cls in (value if isinstance(value, type) else type(value)).__mro__:
-        body = vars(cls)
+        body = cls.__dict__
         if name in body:
             return getattr(value, name)
         if not methods or not body.keys().isdisjoint(methods):

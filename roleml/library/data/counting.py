@@ -29,6 +29,8 @@ def count_samples(data: Any) -> int | None:
         return data._samples
     if type(data) is SimpleDataset:
         data = data.source
+    if isinstance(data, DatasetBatchView):
+        return _count_usable_samples(len(data), data)
     if isinstance(data, Mapping) or (isinstance(data, tuple) and data and hasattr(data[0], "shape")):
         size = samples_in(data, is_batch=True)  # all data in one batch
         if size is None:
@@ -41,8 +43,6 @@ def count_samples(data: Any) -> int | None:
     utils = sys.modules.get("torch.utils.data")  # without it, there is no DataLoader
     if utils is not None and isinstance(data, utils.DataLoader):
         return _count_loader_samples(data, utils)
-    if isinstance(data, DatasetBatchView):
-        return _count_usable_samples(len(data), data)
     if isinstance(data, Dataset):
         return _count_indexed(data, utils)
     return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 from typing import Any, ClassVar
 
 from roleml.core.context import RoleInstanceID
@@ -167,26 +168,18 @@ class EpochTrainer(SummingTrainer):
         return self.round_memory().algorithm.personal
 
 
-class _AtRole:
-    """An attribute of the training that the role keeps, since its subclasses read and assign it there."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __get__(self, training: _Training, owner: type) -> Any:
-        return getattr(training._role, self._name)
-
-    def __set__(self, training: _Training, value: Any) -> None:
-        setattr(training._role, self._name, value)
+def _at_role(name: str) -> Any:
+    """Return an attribute of the training that the role keeps, since subclasses read and assign it there."""
+    return property(attrgetter(f"_role.{name}"), lambda training, value: setattr(training._role, name, value))
 
 
 class _Training(LocalTrainer):
     """The local training of an `EpochTrainer`, with the role's elements, events and methods."""
 
     _role: EpochTrainer
-    epoch: Any = _AtRole("current_epoch")
-    algorithms: Any = _AtRole("algorithms")
-    updates: Any = _AtRole("updates")
+    epoch: Any = _at_role("current_epoch")
+    algorithms: Any = _at_role("algorithms")
+    updates: Any = _at_role("updates")
 
     @property
     def private(self) -> bool:

@@ -172,7 +172,7 @@ class LocalTrainer:
         statistics = _fixed_statistics(model) if self.private else nullcontext()
         with statistics, as_client(self._role, data, round_number):
             returned: object = algorithm.train(local, request.state)
-        if not isinstance(returned, tuple | list) or len(returned) != 2:
+        if not isinstance(returned, (tuple, list)) or len(returned) != 2:
             raise TypeError(
                 f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
                 f"in 'return local.weights(), None'; it returned {type(returned).__name__}"

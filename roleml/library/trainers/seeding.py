@@ -19,6 +19,7 @@ LIKE_THE_SERVER = {"model": "server/coordinator.model"}
 
 #: For each kind of model and data, whether its steps may draw a number.
 _draws: dict[tuple[Any, ...], bool] = {}
+_SETTING_TYPES = (float, bool)
 
 
 @contextmanager
@@ -64,7 +65,7 @@ def _training_signature(model: Any, data: Any) -> tuple[Any, ...] | None:
     settings: list[Any] = []
     for layer in layers:
         for name, value in vars(layer).items():
-            if isinstance(value, (float, bool)) and name != "training":
+            if isinstance(value, _SETTING_TYPES) and name != "training":
                 settings.append(value)
     is_random = getattr(data, "is_random", False) is True
     data_kind = (type(data), is_random, getattr(data, "transform_types", ()))
