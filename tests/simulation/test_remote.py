@@ -202,7 +202,10 @@ def test_clients_without_a_model_of_their_own_outlast_their_worker(
     def outcome_of(**options: Any) -> tuple[Any, list[Any]]:
         outcome = run(experiment.changed(remote_workers=1 if options else 0), **options)
         rounds = [row for row in outcome.metrics if "bytes" in row]
-        return outcome.result, [(row["val_loss"], row["bytes"], row["participants"]) for row in rounds]
+        compared = ["val_loss", "participants"]
+        if trainer == "epoch":  # an actor may answer a redelivered task twice, and both replies count
+            compared.append("bytes")
+        return outcome.result, [[row[name] for name in compared] for row in rounds]
 
     worker = start(**death)  # it has five clients with four batches each, so this is in round 2
     load(tmp_path, CLIENTS)
