@@ -64,7 +64,7 @@ DESCRIBED_ELSEWHERE = {
     "roleml.federated": "Algorithm",
     "roleml.kits.interfaces": "Runnable",
     "roleml.kits.workload": "Dataset, DatasetView, TestableModel, TrainableModel, XYDataset",
-    "roleml.library.rounds": "Round",
+    "roleml.library.rounds": "LocalTrainer, Request, Round",
 }
 
 WRITTEN = "<!-- written by `make schema` from the exports of the packages -->"
