@@ -42,7 +42,7 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
             f"the most common class, {schema.classes[train_counts.argmax()]!r}", {"accuracy": accuracy}
         )
     scores = {}
-    axis = _one_hot_axis(data, model)
+    axis = _one_hot_axis(data, train, model)
     if axis is not None:
         most_common = np.moveaxis(train, axis, 0).reshape(train.shape[axis], -1).mean(axis=1).argmax()
         scores["accuracy"] = float(np.mean(tested.argmax(axis=axis) == most_common))
@@ -59,9 +59,8 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
 
 
-def _one_hot_axis(data: Data, model: Any) -> int | None:
-    """Return the axis along which a model takes the labels of `data` for one class, or else None."""
-    labels = data.targets.y[data.indices("train")]
+def _one_hot_axis(data: Data, labels: Array, model: Any) -> int | None:
+    """Return the axis along which a model takes the training `labels` for one class, or else None."""
     if labels.ndim < 2:
         return None
     if hasattr(model, "one_hot_axis"):

@@ -14,6 +14,6 @@ def value_at(value: Any, *keys: str) -> Any:
 
 
 def mapping_at(stored: object, *keys: str) -> Mapping[str, Any]:
-    """Return the mapping at `keys` in nested values, or an empty one if there is none."""
+    """Return the mapping at `keys` in nested values, or `{}` if that value is missing or not a mapping."""
     value = value_at(stored, *keys)
     return value if isinstance(value, Mapping) else {}
