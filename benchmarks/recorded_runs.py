@@ -8,13 +8,17 @@ the order in which answers arrive.
 from __future__ import annotations
 
 import csv
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import torch
 from PIL import Image
-from sklearn.linear_model import SGDClassifier
+from recorded_models import LinearInNumPy, make_keras_model, make_lightning_module, write_pretrained_model
+from sklearn.linear_model import LogisticRegression, Ridge, SGDClassifier
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import StandardScaler
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -26,6 +30,7 @@ FEATURES = 6
 CLASSES = 3
 TABLE = "patients.csv"
 IMAGES = "images"
+PRETRAINED = "tiny-bert"
 
 ALGORITHMS = (
     "fedavg fedprox scaffold fednova fedbn ditto fedadam fedyogi fedadagrad fedavgm median trimmed-mean"
@@ -87,8 +92,10 @@ def make_samples() -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     return inputs, labels, numbers
 
 
-def write_data_files() -> None:
-    """Write a table and a folder of images into the current folder."""
+def write_data_files(runs: Iterable[Options]) -> None:
+    """Write a table and images into the current folder, and a pretrained model if a run needs it."""
+    if any(options.get("model") == PRETRAINED for options in runs):
+        write_pretrained_model(PRETRAINED)
     inputs, labels, numbers = make_samples()
     with Path(TABLE).open("w", newline="", encoding="utf-8") as file:
         table = csv.writer(file)
@@ -128,6 +135,12 @@ def list_runs() -> dict[str, Options]:
     sites = {"data": TABLE, "by": "site", "seed": 1}
     table = {**sites, "model": "mlp", "rounds": 3, "target": "readmitted", "ignore": ["patient", "admitted"]}
     trees = {**table, "model": "trees"}
+    regression = {**small, "data": (inputs, numbers)}
+    one_hot = {**small, "data": (inputs, np.eye(CLASSES, dtype=np.float32)[labels])}
+    texts = [" ".join("abc"[at] for at in np.argsort(row[:CLASSES])) for row in inputs]
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(0)
+        built_module = make_partly_frozen_classifier()
     virtual = {"clock": "virtual", "devices": "phone"}
     private = {**virtual, "seeded_noise": True, "epsilon": 8}
 
@@ -158,6 +171,25 @@ def list_runs() -> dict[str, Options]:
         "model/frozen": {**module, "model": make_partly_frozen_classifier},
         "model/own-fit": {**module, "fit": fit_with_clipping},
         "model/regression": {**module, "model": make_regressor, "data": (inputs, numbers)},
+        "model/built": {**module, "model": built_module},
+        "model/one-hot": {**one_hot, "model": make_classifier, "loss": "cross-entropy"},
+        "model/raw": {**module, "data": loader, "raw": True},
+        "model/logistic": {**module, "model": LogisticRegression(), "baselines": True},
+        "model/pipeline": {**regression, "model": make_pipeline(StandardScaler(), Ridge())},
+        "model/four-methods": {**regression, "model": LinearInNumPy},
+        "model/pretrained": {**small, "model": PRETRAINED, "data": (texts, labels)},
+        "model/lightning": {**module, "model": make_lightning_module},
+        "model/lightning-one-hot": {**one_hot, "model": make_lightning_module},
+        "model/lightning-regression": {**regression, "model": make_lightning_module},
+        "model/lightning-as-torch": {**module, "model": make_lightning_module, "loss": "cross-entropy"},
+        "model/keras": {**module, "model": make_keras_model},
+        "model/keras-one-hot": {
+            **one_hot,
+            "model": make_keras_model,
+            "model_args": {"loss": "categorical_crossentropy"},
+        },
+        "model/keras-regression": {**regression, "model": make_keras_model},
+        "model/keras-as-torch": {**module, "model": make_keras_model, "algorithm": "fedprox"},
         "data/dataset": {**module, "data": dataset},
         "data/loader": {**module, "data": loader},
         "data/images": images,

@@ -4,7 +4,7 @@
     python benchmarks/same_results.py record build/after.json
     python benchmarks/same_results.py compare build/before.json build/after.json
 
-A record has a checksum of each stored weight, the metrics of each round, and the result of each run in
+A record has the generated roles, a checksum of each stored weight, the metrics and the result of each run in
 `recorded_runs.py`. It leaves out durations, unless they are those of the virtual clock. Rounding depends on
 the processor and on the versions of NumPy and torch, so make both records in one environment.
 """
@@ -50,7 +50,7 @@ def record_runs(pattern: str, hosting: str = "default") -> Record:
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         try:
-            recorded_runs.write_data_files()
+            recorded_runs.write_data_files(all_runs[name] for name in names)
             for number, name in enumerate(names, start=1):
                 print(f"{number}/{len(names)} {name}", flush=True)
                 record[name] = record_run(with_hosting(all_runs[name], hosting))
@@ -77,7 +77,17 @@ def record_run(options: Mapping[str, Any]) -> Values:
     values = flatten(run.metrics, "rounds") | flatten(run.result, "result")
     if options.get("clock") != "virtual":
         values = {path: value for path, value in values.items() if not path.endswith("seconds")}
-    return read_stored_models(run.folder) | values
+    return read_stored_models(run.folder) | values | read_generated_roles(run.folder)
+
+
+def read_generated_roles(folder: Path) -> Values:
+    """Return the roles in a run's configuration, without the name of the current folder."""
+    import yaml
+
+    text = (folder / "config.yaml").read_text(encoding="utf-8").replace(str(Path.cwd()), ".")
+    roles = yaml.safe_load(text)["roles"]
+    checksum = hashlib.sha256(repr(roles).encode()).hexdigest()[:16]  # it covers the order of the keys
+    return flatten(roles, "roles") | {"roles": checksum}
 
 
 def read_stored_models(folder: Path) -> Values:
