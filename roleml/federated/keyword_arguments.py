@@ -91,7 +91,10 @@ class TrainKeywords(TypedDict, total=False):
     scores: Sequence[str] | Array | None
     """further metrics to report, such as f1 and auc."""
     patience: Integer | None
-    """stop after this many rounds without a better model."""
+    """stop after this many measured rounds without a better model."""
+    validate_every: Integer | None
+    """the number of rounds between two measurements of the model; the last round is always measured
+    (default: 1)."""
     device: str | None
     """the torch device, such as cuda or auto."""
     workers: Integer | Literal["auto"] | None

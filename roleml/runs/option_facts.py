@@ -20,6 +20,7 @@ TRAINING_NOT_COMPARED = (
 )
 #: the options of `train` and `statistics` that old runs lack, with the values to assume
 TRAINING_ABSENT_IN_OLD_RUNS = {
+    "validate_every": 1,
     "architecture": "server",
     "baselines": False,
     "clock": "real",

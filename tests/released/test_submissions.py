@@ -72,6 +72,7 @@ ACCEPTED: list[dict[str, Any]] = [
 REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("reader", {"reader": "pandas.read_csv"}),
     ("weights", {"start_from": "first"}),
+    ("validate_every", {"validate_every": 2}),
     ("test_only", {"start_from": "first", "test_only": True}),
     ("merger", {"merger": "median", "algorithm": "fedadam"}),
     ("per_round", {"architecture": "hierarchy", "per_round": 0.5}),

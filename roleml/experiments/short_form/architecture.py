@@ -159,6 +159,8 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
             raise option_error(
                 "architecture", f"is {name}, whose 'build' gives the schedule of 'lr' to no role"
             )
+        if "validate_every" in setup.options and "validate_every" not in _words_in(layout):
+            raise option_error("architecture", f"is {name}, whose 'build' gives 'validate_every' to no role")
         layout = _with_check_of_options(layout, actor, setup, name)
     # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {

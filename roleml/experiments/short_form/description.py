@@ -59,6 +59,7 @@ class MethodDescription:
     updates: Sequence[Any] | None = None
     #: the options of boosted trees
     trees: Mapping[str, Any] | None = None
+    validate_every: int | None = None
 
     @staticmethod
     def of(options: Mapping[str, Any]) -> MethodDescription:

@@ -47,6 +47,8 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         )
     if not plan.has("validation") or (plan.data is None and not clients_may_evaluate):
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
+        if options.validate_every > 1 and (needs_clients or not has_held_out_data):
+            plan.refuse({"validate_every"}, "in a run that does not measure its rounds")
         metric = None
     elif needs_clients and clients_may_evaluate:
         metric = f"{CLIENTS}{str(metric).removeprefix(CLIENTS)}"
@@ -62,7 +64,8 @@ def evaluation_options(plan: Plan, method: Method, updates: Pipeline, model: Con
         "mode": options.metric_mode,
         "patience": options.patience,
         "scores": scores or None,
-        "evaluate_every": 1 if str(metric).startswith(CLIENTS) else None,
+        "validate_every": options.validate_every if options.validate_every > 1 else None,
+        "evaluate_every": options.validate_every if str(metric).startswith(CLIENTS) else None,
         "test_at_clients": (clients_may_evaluate and plan.has("test")) or None,
     }
 

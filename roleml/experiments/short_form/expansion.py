@@ -479,7 +479,8 @@ def _round_options(plan: Plan, method: Method, model: Config | None, steps: list
     if model is None:
         plan.refuse({"scores", "loss", "evaluate", "model_args", "device", "scale_target"}, "without 'model'")
         plan.refuse(
-            {"metric", "metric_mode", "patience"}, "without 'model' and 'data', with which the server tests"
+            {"metric", "metric_mode", "patience", "validate_every"},
+            "without 'model' and 'data', with which the server tests",
         )
     else:
         round_options |= evaluation_options(plan, method, Pipeline(steps), model)

@@ -271,8 +271,19 @@ class Training(DataOptions):
     ] = None
     patience: Annotated[
         int | None,
-        Option("stop after this many rounds without a better model", group=HelpGroup.TESTING, minimum=1),
+        Option(
+            "stop after this many measured rounds without a better model", group=HelpGroup.TESTING, minimum=1
+        ),
     ] = None
+    validate_every: Annotated[
+        int,
+        Option(
+            "the number of rounds between two measurements of the model; the last round is always measured",
+            group=HelpGroup.TESTING,
+            minimum=1,
+            absent_in_old_runs=True,
+        ),
+    ] = 1
 
     device: Annotated[
         str | None,

@@ -38,6 +38,7 @@ _NETWORK_OPTIONS = {
     *"enough at_least deadline_s wait_for_lost max_seconds merger".split(),
     "scale_target",
     "metric_mode",
+    "validate_every",
     "launcher",
     "stack",
     *(each.name for each in fields(BatchOptions)),

@@ -27,6 +27,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
         "named parameters": any(map(_has_optimizer_with_names, models)),
+        "validate_every": any("validate_every" in options_of(role) for role in roles),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),

@@ -52,6 +52,7 @@ FEATURES = (
     "schedules",
     "schedules on demand",
     "named parameters",
+    "validate_every",
     "per_round",
     "enough",
     "at_least",

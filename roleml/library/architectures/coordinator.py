@@ -86,6 +86,8 @@ class Coordinator(BaseCoordinator):
         deadline_s: float | None = None,
         must_apply: Sequence[str] = (),
         schedules: Mapping[str, Any] | None = None,
+        *,
+        validate_every: int = 1,
     ) -> None:
         """`Participation` and `FLCoordinator` explain the other options.
 
@@ -110,7 +112,7 @@ class Coordinator(BaseCoordinator):
         """The algorithm, the steps for updates, the merger and the optimiser of the run."""
         self.pool = self.aggregation.pool
         """The clients."""
-        goal = Goal(metric, patience, target, max_seconds, max_bytes, mode)
+        goal = Goal(metric, patience, target, max_seconds, max_bytes, mode, validate_every)
         super().__init__(
             self.aggregation,
             goal,

@@ -99,7 +99,8 @@ class Observer(Coordinator):
         """Return this role's configuration for `build`. The run then also saves `own-models.npz`."""
         metric = setup.options.get("metric")
         if metric and not cls.has_equal_shapes:
-            options = {"metric": CLIENTS + metric.removeprefix(CLIENTS), "evaluate_every": 1, **options}
+            every = setup.options.get("validate_every", 1)
+            options = {"metric": CLIENTS + metric.removeprefix(CLIENTS), "evaluate_every": every, **options}
         role = setup.coordinator(cls, **options)
         if not cls.has_equal_shapes:
             if "records" in setup.uses:

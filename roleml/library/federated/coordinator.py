@@ -83,6 +83,8 @@ class FLCoordinator(BaseCoordinator):
         scores: Sequence[str] = (),
         test_at_clients: bool = False,
         baselines: Mapping[str, Any] | None = None,
+        *,
+        validate_every: int = 1,
     ) -> None:
         """A number of clients is an integer, or a share such as `0.1`.
 
@@ -122,6 +124,9 @@ class FLCoordinator(BaseCoordinator):
             test_at_clients: let the clients test the chosen model at the end. They always do if they have
                 measured rounds on a `dataset_validation`.
             baselines: the options of `Baselines`, which the result then has.
+            validate_every: the interval, in rounds, at which the server measures the model. The last round is
+                always measured. Above 1, `patience` counts measurements. If `metric` is one of the clients,
+                they also test in these rounds, besides those of `evaluate_every`.
 
         Raises:
             ValueError: an option is invalid, or requires another one.
@@ -146,7 +151,9 @@ class FLCoordinator(BaseCoordinator):
         merging = Aggregation(
             self, pool, algorithm=algorithm, updates=updates, late_answers=bool(late_weight)
         )
-        goal = Goal(metric, patience, target, max_seconds, max_bytes, mode or guess_mode(metric))
+        goal = Goal(
+            metric, patience, target, max_seconds, max_bytes, mode or guess_mode(metric), validate_every
+        )
         super().__init__(
             merging, goal, rounds, evaluate_every, scores, test_at_clients, wait_for_lost, baselines
         )

@@ -133,6 +133,14 @@ def are_distributions(labels: Any) -> bool:
     return bool((labels >= 0).all() and np.allclose(labels.sum(axis=1), 1, rtol=0, atol=0.03))
 
 
+def is_image_shape(shape: tuple[int, ...]) -> bool:
+    """Return True if one sample's target of this shape is an image or a volume, and not a set of columns.
+
+    A small target with two axes, such as a forecast of several quantities, counts as columns.
+    """
+    return len(shape) > 2 or (len(shape) == 2 and shape[0] * shape[1] > 1024)
+
+
 def one_hot_axis_of(model: Any, scores: Any) -> int | None:
     """Return the axis along which a model's labels are one-hot or soft, or None if each stands for itself.
 

@@ -68,6 +68,8 @@ class Baselines:
         test = {"part": "test", "scores": self._scores}
         training: dict[str, Any] = {"rounds": rounds, "num_epochs": self._epochs, "scores": self._scores}
         training |= {"goal": {"metric": metric, "patience": goal.patience, "mode": goal.mode}}
+        if goal.validate_every > 1:
+            training["goal"]["validate_every"] = goal.validate_every
         if self._schedules:
             training["schedules"] = self._schedules
         frozen = frozen_weights_of(model)

@@ -121,6 +121,8 @@ class BaseCoordinator(Role):
         self.__arguments: list[Any] | None = None
         self.__stored_scores = StoredScores()
         self.__stored_weights = StoredWeights(lambda: self.model)
+        #: False in a round that `validate_every` leaves out
+        self.__is_due = True
         self.__meter: Meter
         self._running = threading.Lock()
 
@@ -268,6 +270,7 @@ class BaseCoordinator(Role):
             self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)
+            self.__is_due = self.goal.is_measurement_due(progress.rounds_done, this.shown, rounds)
             with measuring():
                 self._test(this)
             if unmoved is not None:
@@ -282,6 +285,8 @@ class BaseCoordinator(Role):
                 rounds,
                 reason,
             )
+        if progress.is_unmeasured:
+            self.__measure_last_round(progress)
         return self.__end_run(progress, rounds, reason)
 
     # hooks
@@ -294,22 +299,45 @@ class BaseCoordinator(Role):
         self._round_runner.calls.cancel()
 
     def _test(self, this: Round) -> None:
-        """Test the model on the server's data, and every `evaluate_every` rounds also at the clients."""
-        validation = validation_data(self)
-        if validation is None:
-            part = None
-            dataset = self.dataset
-        else:
-            part = "validation"
-            dataset = validation
-        if dataset.implemented:
+        """Test the model on the server's data and at the clients, as far as these tests are due."""
+        dataset, part = self.__data_for_rounds()
+        if dataset.implemented and self.__is_due:
             this.result = self._test_on(dataset(), part) | this.cohort.metrics
             self.logger.info("round %d test result is: %s", this.shown, this.result)
         elif this.cohort.metrics:
             this.result = dict(this.cohort.metrics)
         for_result = self.algorithm.partial is True and this.number + 1 == this.cohort.rounds
-        if self.evaluate_every and (for_result or (this.number + 1) % self.evaluate_every == 0):
+        is_validation = self.goal.validate_every > 1 and self.__is_due and self.__clients_choose_model
+        if self.evaluate_every and (for_result or is_validation or this.shown % self.evaluate_every == 0):
             this.evaluation = self._evaluate()
+
+    @property
+    def __clients_choose_model(self) -> bool:
+        """True if the clients measure the metric that defines the best round."""
+        return (self.goal.metric or "").startswith(CLIENTS)
+
+    def __data_for_rounds(self) -> tuple[Element[Any], str | None]:
+        """Return the server's dataset that measures rounds, and its part for the names of metrics."""
+        validation = validation_data(self)
+        if validation is None:
+            return self.dataset, None
+        return validation, "validation"
+
+    def __measure_last_round(self, progress: Progress) -> None:
+        """Measure the model of a run that has ended early, in a round that `validate_every` has left out."""
+        self._cancel_open_calls()
+        dataset, part = self.__data_for_rounds()
+        measured: dict[str, Any] = {}
+        with measuring():
+            if dataset.implemented:
+                measured |= self._test_on(dataset(), part)
+            if self.__clients_choose_model:
+                measured |= self._evaluate()
+        progress.is_unmeasured = False
+        if measured:
+            progress.result = measured | (progress.result or {})
+            self.__compare_with_best(progress, progress.result)
+            self.metrics.log(progress.rounds_done, **measured, **self.__testers_of(measured))
 
     def _test_on(self, dataset: Any, part: str | None) -> dict[str, Any]:
         """Test the model on a dataset of the server. The metrics' names tell the `part`, as in `val_loss`."""
@@ -416,13 +444,7 @@ class BaseCoordinator(Role):
 
     def __measure_stored(self, best: Best) -> Measurement | None:
         """Test the model of an earlier round where it was tested then. Return None if no client answers."""
-        validation = validation_data(self)
-        if validation is None:
-            part = None
-            dataset = self.dataset
-        else:
-            part = "validation"
-            dataset = validation
+        dataset, part = self.__data_for_rounds()
         with self._with_model_of(best):
             with rng_state.preserved():  # the following rounds draw the numbers of an undisturbed run
                 if dataset.implemented:
@@ -464,10 +486,15 @@ class BaseCoordinator(Role):
         else:
             progress.add_samples(this.trained_samples(self._usual_epochs()))
         this.total_samples = progress.samples
+        progress.is_unmeasured = not (self.__is_due or (self.__clients_choose_model and this.evaluation))
+        self.__compare_with_best(progress, this.measured)
+
+    def __compare_with_best(self, progress: Progress, measured: Mapping[str, Any]) -> None:
+        """Keep the current model if it was measured, and is the best so far."""
         progress.clients_validate |= self._round_tests.clients_validate
-        if self.goal.metric is not None:
+        if self.goal.metric is not None and not progress.is_unmeasured:
             params = self.model().get_params()
-            self.goal.record(progress, this.measured, params, tests=self._round_tests.tests)
+            self.goal.record(progress, measured, params, tests=self._round_tests.tests)
 
     def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
         """Go back to the best model, if there is one, and test it. Return the metrics of its round."""

@@ -79,6 +79,10 @@ class Progress(Cost):
     last_better: int | None = None
     #: the trained samples of all rounds; None if they are unknown for any round
     samples: int | None = 0
+    #: the number of tests after that of `last_better`, or after the first one
+    tests_since_better: int = 0
+    #: True if `validate_every` has left the last round without a test
+    is_unmeasured: bool = False
 
     def add_samples(self, samples: int | None) -> None:
         """Count a round's trained samples. None, for an unknown number, makes the total unknown."""
@@ -159,7 +163,8 @@ class Goal:
     """The metric that defines the best round, and conditions that end a run early. All are optional.
 
     `mode` tells whether low or high values of the metric are better. It may be omitted for usual metrics. If
-    the data have a part for validation, `accuracy` means `val_accuracy`.
+    the data have a part for validation, `accuracy` means `val_accuracy`. With `validate_every` above 1,
+    `patience` counts measurements instead of rounds.
 
     Raises:
         ValueError: an option needs a metric, or the direction of the metric is unknown.
@@ -171,8 +176,11 @@ class Goal:
     max_seconds: float | None = None
     max_bytes: float | None = None
     mode: Mode | None = None
+    validate_every: int = 1
 
     def __post_init__(self) -> None:
+        if self.validate_every < 1:
+            raise option_error("validate_every", f"is {self.validate_every}; write 1 or more")
         for name in ("patience", "target", "mode"):
             if getattr(self, name) is not None and self.metric is None:
                 raise option_error(name, "needs the option 'metric', such as accuracy")
@@ -186,6 +194,14 @@ class Goal:
         if self.mode is not None and plain_name(metric) == plain_name(self.metric or ""):
             return self.mode
         return mode_of(metric)
+
+    def is_measurement_due(self, rounds_before: int, rounds_done: int, rounds: int) -> bool:
+        """Return True if a step has reached a multiple of `validate_every`, or the last of all `rounds`.
+
+        A step leads from `rounds_before` to `rounds_done`. In a hierarchy, it may have several rounds.
+        """
+        every = self.validate_every
+        return every == 1 or rounds_done >= rounds or rounds_done // every > rounds_before // every
 
     def record(
         self, progress: Progress, measured: Mapping[str, Any], params: Any, *, tests: Tests | None = None
@@ -208,6 +224,8 @@ class Goal:
         number = progress.rounds_done - 1
         if not self.metric.startswith(CLIENTS) or any(name.startswith(CLIENTS) for name in measured):
             progress.last_test = number  # clients do not test in every round
+            if progress.first_test is not None:
+                progress.tests_since_better += 1
         if not isinstance(value, int | float):
             if progress.best is not None or progress.first_test is not None:
                 return  # such as the clients that measure it are offline
@@ -294,6 +312,7 @@ class Goal:
             leader = _copy_for_storage(new, key) if wins else leader
         if wins:
             progress.last_better = new.round
+            progress.tests_since_better = 0
         if progress.partial_tests > progress.full_tests:
             best = leader
             other = full
@@ -346,9 +365,13 @@ class Goal:
             else:
                 last_test = progress.last_test
             since = last_test - last_better
+            unit = "rounds"
+            if self.validate_every > 1:
+                since = progress.tests_since_better
+                unit = "measurements"
             if since >= self.patience:
                 return f"{self.metric} " + (
-                    "has been NaN in each test" if best is None else f"has not improved for {since} rounds"
+                    "has been NaN in each test" if best is None else f"has not improved for {since} {unit}"
                 )
         if self.max_seconds is not None and progress.seconds >= self.max_seconds:
             return f"the rounds have taken {progress.seconds:.0f} s of at most {self.max_seconds:g} s"

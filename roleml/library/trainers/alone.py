@@ -95,6 +95,8 @@ class LoneRun:
                 if frozen is not None and frozen.record.unreported:  # their first values are lost
                     raise changed_frozen_error(frozen.record.unreported, "a baseline")
                 progress.add(0.0, 0, None)
+                if not goal.is_measurement_due(progress.rounds_done - 1, progress.rounds_done, self.rounds):
+                    continue
                 if goal.metric and validates and (metrics := self._validation_metrics(evaluate)):
                     if _wins_tie(metrics, progress.best, goal.metric):
                         progress.best = None
