@@ -48,6 +48,8 @@ class TrainKeywords(TypedDict, total=False):
     """stop after the round with which the training reaches this duration."""
     epochs: Integer | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
     """the passes of a client over its data in a round, or a schedule as for 'lr' (default: 1)."""
+    local_steps: Integer | None
+    """the optimiser's steps in a round, instead of 'epochs'; a client goes on where it stopped."""
     loss: Any
     """cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task."""
     optimizer: Any
@@ -57,6 +59,12 @@ class TrainKeywords(TypedDict, total=False):
     """the learning rate, or a schedule such as {0: 0.1, 20: 0.01} or {type: cosine, options: {start: 0.1,
     warmup: 5}}; by default the model's own rate, such as 0.2 for mlp; for a model without one, 0.05 with
     sgd, and else the optimiser's default."""
+    precision: Literal["bf16", "fp16"] | None
+    """train with mixed precision; the weights stay in float32."""
+    accumulate: Integer | None
+    """the number of batches for each step of the optimiser."""
+    max_grad_norm: Number | None
+    """clip the gradients to this norm before each step; for privacy, see 'clip'."""
     fit: str | Callable[..., Any] | None
     """your function for one epoch: fit(model, batches), or with a third 'optimizer'."""
     evaluate: str | Callable[..., Any] | None

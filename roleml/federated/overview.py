@@ -37,6 +37,7 @@ from roleml.library.models.arrays import are_distributions, leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.frameworks import KERAS, LIGHTNING
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
@@ -264,11 +265,13 @@ class Overview:
             text += (
                 f" for {describe_schedule(self.plan.epochs)} epochs{self._listed_rounds(self.plan.epochs)}"
             )
+        elif options.local_steps:
+            text += f" for {counted(options.local_steps, 'step')}"
         elif not options.script:
             text += f" for {counted(options.epochs, 'epoch')}"
         if self.plan.rates:
             text += f"; lr from {describe_schedule(self.plan.rates)}{self._listed_rounds(self.plan.rates)}"
-        for name in ("merger", "enough", "at_least", "deadline_s", "max_seconds"):
+        for name in (*STEP_OPTIONS, "merger", "enough", "at_least", "deadline_s", "max_seconds"):
             if getattr(options, name) is not None:
                 text += f"; {name} {format_setting(getattr(options, name))}"
         if self._method.metric:

@@ -101,6 +101,26 @@ def test_an_option_acts_on_the_steps_as_on_a_plain_module(
     assert "training_step" not in caplog.text
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"precision": "bf16", "accumulate": 3, "local_steps": 2},
+        {"precision": "fp16", "accumulate": 3, "max_grad_norm": 0.3, "algorithm": "fedprox"},
+        {"accumulate": 3, "max_grad_norm": 0.3, "algorithm": "scaffold"},
+    ],
+    ids=str,
+)
+def test_step_options_act_as_on_a_plain_module_also_after_a_resume(options: dict[str, Any]) -> None:
+    train_in_order(mine.Usual, rounds=1, checkpoint="state", **options)
+    run = train_in_order(mine.Usual, checkpoint="state", resume=True, **options)
+    assert_same(run.model, train_in_order(mine.Usual().net, **options).model, 1e-7)
+
+
+def test_accumulation_is_refused_with_manual_optimisation() -> None:
+    with pytest.raises(ValueError, match="'accumulate' has no effect with manual"):
+        train_in_order(mine.TwoOptimizers, accumulate=2)
+
+
 def test_a_rate_replaces_the_schedulers() -> None:
     without_scheduler = train_in_order(mine.Classifier, optimizer="adam", lr=0.01)
     assert_same(train_in_order(mine.Classifier, lr=0.01).model, without_scheduler.model, 0)

@@ -23,7 +23,7 @@ SAMPLES = {
     "torch": (
         "(own_fit and not (OneCycle or WithoutForward)) or averages or without_a_seed or with_noise "
         "or refused or data_module or fedprox or a_rate_keeps or bytecode or began_as or old_site "
-        "or standardised or one_hot or metric_names"
+        "or standardised or one_hot or metric_names or step_options or across_rounds"
     ),
     "jax": "own_fit or flax",
 }

@@ -79,6 +79,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("per_round", {"architecture": "released_star.Star", "per_round": 2}),
     ("schedules", {"architecture": "gossip", "lr": {0: 0.1, 2: 0.01}}),
     ("schedules on demand", {"rounds": 10**9, "patience": 2, "lr": {0: 0.1, 2: 0.01}}),
+    ("local_steps", {"local_steps": 3}),
+    ("precision", {"model": "torch.nn.Linear", "precision": "bf16"}),
+    ("accumulate", {"model": "torch.nn.Linear", "accumulate": 2}),
+    ("max_grad_norm", {"model": "torch.nn.Linear", "max_grad_norm": 1.0}),
     ("merger", {"merger": "krum"}),
     ("enough", {"architecture": "hierarchy", "enough": 0.5}),
     ("at_least", {"architecture": "gossip", "at_least": 1}),
@@ -95,7 +99,7 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def packed(**options: Any) -> bytes:
-    experiment = experiment_of(model="mlp", data="t.csv", **options)
+    experiment = experiment_of(**{"model": "mlp", "data": "t.csv", **options})
     return Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().pack()
 
 

@@ -26,6 +26,7 @@ from roleml.library.architectures import (
 from roleml.library.architectures.base import PARTICIPATION_FEATURES, is_supported
 from roleml.library.compat import declared
 from roleml.library.conductor.helpers import match_actors
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.updates.pipeline import read_steps
@@ -161,6 +162,9 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
             )
         if "validate_every" in setup.options and "validate_every" not in _words_in(layout):
             raise option_error("architecture", f"is {name}, whose 'build' gives 'validate_every' to no role")
+        has_steps = value_at(setup.options, "schedules", LOCAL_STEPS)
+        if has_steps and not any(it.names[-1] == LOCAL_STEPS for it in settings(layout)):
+            raise option_error("architecture", f"is {name}, whose 'build' gives 'local_steps' to no role")
         layout = _with_check_of_options(layout, actor, setup, name)
     # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {

@@ -52,6 +52,7 @@ from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.data.data import not_warning
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.files import model_file
+from roleml.library.models.optimizers import LOCAL_STEPS, STEP_OPTIONS
 from roleml.library.rounds.schedules import is_on_demand, needs_function
 from roleml.library.rounds.stopping import require_known_direction
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
@@ -309,6 +310,8 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
     if plan.rates and model is not None:
         schedules = rate_schedules(plan.rates, model)
         schedules["lr"] = schedule_config("lr", options.lr, plan.rates, options.rounds)
+    if options.local_steps is not None:
+        schedules = {**(schedules or {}), LOCAL_STEPS: options.local_steps}
     epochs = schedule_config("epochs", options.epochs, plan.epochs, options.rounds)
     other_options: Config = {
         "clients": None,
@@ -348,9 +351,18 @@ def _compile_training(plan: Plan) -> tuple[Config, Description]:
 def _refuse_unused_training_options(plan: Plan) -> None:
     """Raise ValueError for an option that the training loop would ignore, such as `lr` with a `script`."""
     if plan.options.script:
-        plan.refuse({"epochs", "lr", "optimizer", "fit"}, "with 'script', which trains in its own way")
+        plan.refuse(
+            {"epochs", "local_steps", "lr", "optimizer", "fit", *STEP_OPTIONS},
+            "with 'script', which trains in its own way",
+        )
     else:
         plan.refuse({"script_args", "launcher"}, "without 'script'")
+    if plan.options.local_steps is not None:
+        plan.refuse({"epochs"}, "with 'local_steps', which sets the length of a round")
+    if plan.options.fit:
+        plan.refuse(STEP_OPTIONS, "with 'fit', which makes its own steps")
+    if plan.options.stack > 1:
+        plan.refuse(STEP_OPTIONS, "with 'stack', which makes plain steps")
     if plan.options.fit and not takes_optimizer(plan):
         plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")
 

@@ -32,6 +32,12 @@ from roleml.shared.importing import as_definition
 
 #: the algorithms with hooks that need nothing of an optimiser but its steps
 _WITH_ANY_OPTIMIZER = ("fedprox", "scaffold", "ditto")
+#: Keras's own settings for options that only torch's loops have
+_IN_KERAS = {
+    "precision": "call keras.mixed_precision.set_global_policy('mixed_bfloat16') before you build it",
+    "accumulate": "give its optimiser 'gradient_accumulation_steps'",
+    "max_grad_norm": "give its optimiser 'global_clipnorm'",
+}
 
 
 def trains_with_lightning(plan: Plan, model: Any) -> bool:
@@ -50,6 +56,8 @@ def trains_with_keras(plan: Plan, model: Any) -> bool:
 
 def check_keras_options(plan: Plan) -> None:
     """Raise ValueError for an option with which Keras cannot train a model."""
+    for name in sorted(plan.given.keys() & _IN_KERAS):
+        raise option_error(name, f"has no effect on a Keras model; {_IN_KERAS[name]}")
     if plan.options.of == "records":
         raise option_error(
             "of", "is records, which needs torch's hooks, and a Keras model has none; protect whole clients"

@@ -41,6 +41,7 @@ from roleml.library.models.frozen import changed_frozen_error
 from roleml.library.models.keras import layers_of
 from roleml.library.models.keras_copies import Blueprint, numbered_metrics
 from roleml.library.models.name_advice import model_name_advice
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.names import SHORT_NAMES
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
@@ -51,7 +52,7 @@ from roleml.shared.named import Named, for_pickling, with_objects
 Config = dict[str, Any]
 
 #: options that are passed to a torch model under their own names
-_TORCH_OPTIONS = ("loss", "optimizer", "lr", "fit", "evaluate", "device")
+_TORCH_OPTIONS = ("loss", "optimizer", "lr", "fit", "evaluate", "device", *STEP_OPTIONS)
 #: the number of samples in a trial
 _TRIAL_SAMPLES = 5
 #: the usual names of parameters that get the sizes of the data
@@ -437,7 +438,11 @@ def _estimator_config(plan: Plan, example: Any, wrapper_args: Config) -> Config:
     factory = as_definition(plan.options.model)
     if "lr" in training_args and callable(factory) and "lr" in inspect.signature(factory).parameters:
         wrapper_args = {"arguments": {**wrapper_args.get("arguments", {}), "lr": training_args.pop("lr")}}
-    unused = (plan.given.keys() & {"loss", "optimizer", "device"}) | (training_args.keys() & {"lr"})
+    unused = (plan.given.keys() & {"loss", "optimizer", "device", *STEP_OPTIONS}) | (
+        training_args.keys() & {"lr"}
+    )
+    if not plan.options.fit:
+        unused.add("local_steps")
     plan.refuse(unused, "on an estimator, which has its own arguments")
     _refuse_texts(plan)
     arguments = {"estimator": plan.options.model, **wrapper_args, "features": math.prod(plan.schema.shape)}

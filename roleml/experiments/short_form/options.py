@@ -131,6 +131,14 @@ class Training(DataOptions):
             python_type=f"Integer | {_SCHEDULE_TYPES}",
         ),
     ] = 1
+    local_steps: Annotated[
+        int | None,
+        Option(
+            "the optimiser's steps in a round, instead of 'epochs'; a client goes on where it stopped",
+            group=HelpGroup.ROUNDS,
+            minimum=1,
+        ),
+    ] = None
     loss: Annotated[
         Any,
         Option(
@@ -156,6 +164,22 @@ class Training(DataOptions):
             group=HelpGroup.ROUNDS,
             config_type=NumberOrSchedule(Number(minimum=0, above=True)),
             python_type=f"Number | {_SCHEDULE_TYPES}",
+        ),
+    ] = None
+    precision: Annotated[
+        Literal["bf16", "fp16"] | None,
+        Option("train with mixed precision; the weights stay in float32", group=HelpGroup.ROUNDS),
+    ] = None
+    accumulate: Annotated[
+        int | None,
+        Option("the number of batches for each step of the optimiser", group=HelpGroup.ROUNDS, minimum=1),
+    ] = None
+    max_grad_norm: Annotated[
+        float | None,
+        Option(
+            "clip the gradients to this norm before each step; for privacy, see 'clip'",
+            group=HelpGroup.ROUNDS,
+            above=0,
         ),
     ] = None
     fit: Annotated[

@@ -36,6 +36,7 @@ _FOREST = {
 _NETWORK_OPTIONS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *"enough at_least deadline_s wait_for_lost max_seconds merger".split(),
+    *"local_steps precision accumulate max_grad_norm".split(),
     "scale_target",
     "metric_mode",
     "validate_every",

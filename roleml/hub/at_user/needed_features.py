@@ -10,7 +10,7 @@ from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
 from roleml.library.models.frameworks import KERAS, LIGHTNING, TORCH_WRAPPERS
-from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
+from roleml.library.models.optimizers import BASE_LR, LOCAL_STEPS, STEP_OPTIONS, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
@@ -40,6 +40,8 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "adapted layers": _has_argument(models, (KERAS,), "adapted"),
         "linear models": _has_argument(models, ("estimator",), "consensus"),
         "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
+        "local_steps": any(each.names[-1] == LOCAL_STEPS for each in values_in(config)),
+        **{name: _has_argument(models, (*TORCH_WRAPPERS, "pretrained"), name) for name in STEP_OPTIONS},
     }
     features = [feature for feature, needed in is_needed.items() if needed]
     features += _later_round_options(value_at(short, FEDERATED) or {})

@@ -14,6 +14,7 @@ from roleml.core.logs import warn_once
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
 from roleml.library.mergers.robust import merger_factory
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.aggregation import Aggregation, Group
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.applied_options import OptionCheck, applied_options
@@ -128,7 +129,7 @@ class Coordinator(BaseCoordinator):
         # a subclass may have taken an option for itself
         given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
         required = [name for name in must_apply if given.get(name)]
-        self.__option_check = OptionCheck(self, [*required, *(schedules or ())])
+        self.__option_check = OptionCheck(self, [*required, *self.__scheduled_options()])
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
         self.__cancel_turns: list[Callable[[], object]] = []
@@ -169,9 +170,14 @@ class Coordinator(BaseCoordinator):
 
     def training_options(self, number: int) -> dict[str, Any]:
         """Return the args for the clients' task `train2` in a round, such as `num_epochs` and `lr`."""
-        applied_options(self).update(self.__schedules)
+        applied_options(self).update(self.__scheduled_options())
         scheduled = {name: schedule(number) for name, schedule in self.__schedules.items()}
         return {"num_epochs": self.epochs, **scheduled, **round_hint(self, number)}
+
+    def __scheduled_options(self) -> list[str]:
+        """Return the options in `schedules`, under the names that a user writes."""
+        names = [name for name in self.__schedules if name != "num_epochs"]
+        return ["local_steps" if name == LOCAL_STEPS else name for name in names]
 
     def ask(self, this: Round, task: str, messages: Mapping[RoleInstanceID, Message]) -> Iterator[Answer]:
         """Call a task of clients, and yield answers until the quorum or the deadline."""
@@ -218,8 +224,8 @@ class Coordinator(BaseCoordinator):
         with self._exclusive_run([num_rounds], rounds):
             return self._run_rounds(rounds, lambda progress: self.__next_round(progress, rounds))
 
-    def _usual_epochs(self) -> float:
-        return self.epochs
+    def _usual_epochs(self) -> float | None:
+        return None if LOCAL_STEPS in self.__schedules else self.epochs
 
     @property
     def _trains_during_tests(self) -> bool:

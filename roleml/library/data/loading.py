@@ -245,11 +245,15 @@ class Batches(DatasetBatchView):
         """
         if self.modifier is not identity or self.combiner is not combine:
             return super()._batches()
-        share = self.dataset
         if self.divider is None:
-            batches = self._index_batches()
-        else:
-            batches = self.divider(self._index_batches)
+            return self.load(self._index_batches())
+        return self.load(self.divider(self._index_batches))
+
+    def load(self, index_batches: Iterable[list[int]]) -> Iterator[Any]:
+        """Return an iterator that reads and transforms the batches with these sample positions."""
+        if self.modifier is not identity or self.combiner is not combine:
+            return super().load(index_batches)
+        share = self.dataset
         if self.prefetch:
             if self.is_for_training and share.datasets is not None and share.datasets.is_random:
                 warn_once(
@@ -258,9 +262,9 @@ class Batches(DatasetBatchView):
                     "in a thread beside the training; remove 'prefetch', or move the random steps to "
                     "'augment'",
                 )
-            read = _prefetch(self.__read, batches, self.prefetch)
+            read = _prefetch(self.__read, index_batches, self.prefetch)
         else:
-            read = map(self.__read, batches)
+            read = map(self.__read, index_batches)
         if share.datasets is not None and share.datasets.raw:
             return read
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread

@@ -230,8 +230,12 @@ class DatasetBatchView(DatasetView):
 
     def _batches(self) -> Iterator[Any]:
         """Return an iterator that reads and collates the batches of one pass."""
+        return DatasetBatchView.load(self, self._index_batches())  # a subclass may use this name
+
+    def load(self, index_batches: Iterable[list[int]]) -> Iterator[Any]:
+        """Return an iterator that reads and collates the batches with these sample indices."""
         reader = _BatchReader(self)
-        return (self.combiner(Samples(self, batch, reader)) for batch in self._index_batches())
+        return (self.combiner(Samples(self, batch, reader)) for batch in index_batches)
 
     def _index_batches(self) -> Iterator[list[int]]:
         """Yield the sample indices of each batch of one pass, in the sampler's order."""

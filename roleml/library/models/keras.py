@@ -338,6 +338,11 @@ class KerasModel:
                 return {}
             return _scalar_metrics(self.network.fit(batches, shuffle=False, verbose=0))
 
+    def count_step_batches(self) -> int:
+        """Return the number of batches for one step of the optimiser."""
+        optimizer = getattr(self.network.optimizer, "inner_optimizer", self.network.optimizer)
+        return optimizer.gradient_accumulation_steps or 1
+
     @property
     def reads_round(self) -> bool:
         """True if the user's `fit` trains the model, and so may read `federated.client().round`."""

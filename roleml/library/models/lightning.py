@@ -25,7 +25,7 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
-from roleml.library.models.optimizers import BASE_LR, options_for_group, warn_of_high_rate
+from roleml.library.models.optimizers import BASE_LR, STEP_OPTIONS, options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch
 from roleml.library.models.torch.copies import copy_module
@@ -40,7 +40,8 @@ from roleml.library.models.torch.lightning_trainer import (
 )
 from roleml.library.models.torch.normalisation import has_fixed_buffers
 from roleml.library.models.torch.output_layer import Scale, absorb_scale, converting, output_layer_of
-from roleml.library.models.torch.step_hooks import StepHooks
+from roleml.library.models.torch.step_hooks import StepHooks, prepare_loss_terms
+from roleml.library.models.torch.step_options import StepOptions
 from roleml.library.models.torch.trial import FAILURES
 from roleml.library.models.torch.wrapped import (
     ModuleModel,
@@ -49,6 +50,7 @@ from roleml.library.models.torch.wrapped import (
     build_or_copy_module,
     make_optimizer,
 )
+from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.models")
 
@@ -102,6 +104,11 @@ class LightningModel(ModuleModel):
             configure = partial(make_optimizer, network, optimizer or "sgd", optimizer_args, lr)
             self._replacements["configure_optimizers"] = configure
         self._set_up_module()
+        self._step_options = StepOptions(**{name: options.pop(name, None) for name in STEP_OPTIONS})
+        self._step_options.check(network, None, self.device)
+        for name in self._step_options.used:
+            if name != "precision" and not network.automatic_optimization:
+                raise option_error(name, "has no effect with manual optimisation; apply it in training_step")
 
         build = partial(super().build_model, lambda: network, shape, **options)
         self._unscored: dict[str, Any] | None = None
@@ -238,7 +245,9 @@ class LightningModel(ModuleModel):
                 adjustments.enter_context(step_hooks.attached(trainer.optimizers[0]))
 
         callbacks = {"on_train_start": begin, **metrics.training_callbacks()}
-        with self._trainer(network, hooks, callbacks, epoch) as trainer:
+        if self._step_hooks and self._step_options.used:
+            callbacks["on_before_optimizer_step"] = _prepare_loss_terms
+        with self._trainer(network, hooks, callbacks, epoch, self._step_options) as trainer:
             restore_counters(trainer, self._progress)
             with adjustments:
                 trainer.fit(network, _TrainerBatches(data, self._scale))
@@ -315,13 +324,20 @@ class LightningModel(ModuleModel):
 
     @contextmanager
     def _trainer(
-        self, network: Any, hooks: Mapping[str, Any], callbacks: Mapping[str, Any], epoch: int = 0
+        self,
+        network: Any,
+        hooks: Mapping[str, Any],
+        callbacks: Mapping[str, Any],
+        epoch: int = 0,
+        step_options: StepOptions | None = None,
     ) -> Iterator[Any]:
         """Yield a `Trainer` with `callbacks` that may run `epoch`, while the module has other `hooks`."""
         max_epochs = max(self._max_epochs, epoch + 1)
         try:
             with (
-                new_trainer(network, self.device, max_epochs, callbacks, self._progress) as trainer,
+                new_trainer(
+                    network, self.device, max_epochs, callbacks, self._progress, step_options
+                ) as trainer,
                 replaced_hooks(network, hooks),
             ):
                 yield trainer
@@ -346,8 +362,12 @@ class LightningModel(ModuleModel):
             self._step_hooks.pop()
 
     def saved_parts(self) -> Mapping[str, Any]:
-        """Return `{}`: `state_dict` adds the state of Lightning itself."""
-        return {}
+        """Return the gradient scaler, if there is one. `state_dict` adds the state of Lightning itself."""
+        return self._step_options.saved_parts()
+
+    def count_step_batches(self) -> int:
+        """Return the number of batches for one step of the optimiser."""
+        return self._step_options.batches_per_step
 
     def state_dict(self) -> dict[str, Any]:
         """Return a checkpoint: the weights, the trainer's progress, and what `on_save_checkpoint` adds."""
@@ -377,6 +397,13 @@ _HOOKS_THAT_TRAIN = (
     *("backward", "on_after_backward", "on_before_optimizer_step", "lr_scheduler_step"),
     *("on_train_batch_end", "on_train_end", "on_fit_end"),
 )
+
+
+def _prepare_loss_terms(trainer: Any, _: Any, optimizer: Optimizer) -> None:
+    """Weight an algorithm's loss terms like the accumulated batches, and add them before Lightning clips."""
+    group_size = trainer.accumulate_grad_batches
+    batches = trainer.fit_loop.epoch_loop.batch_idx % group_size + 1
+    prepare_loss_terms(optimizer, batches / group_size, adds_now=trainer.gradient_clip_val is not None)
 
 
 class _LossWatch(BroadcastWatch):

@@ -13,6 +13,10 @@ logger = logging.getLogger("roleml.models")
 
 #: The training option with the `lr` that the optimiser was built with.
 BASE_LR = "base_lr"
+#: The training option that makes an epoch this many steps. A user's model may have its own `local_steps`.
+LOCAL_STEPS = "rml_local_steps"
+#: The options of a run that change how torch gets from a loss to a step: see `StepOptions`.
+STEP_OPTIONS = ("precision", "accumulate", "max_grad_norm")
 
 
 def takes_named_parameters(optimizer: Any) -> bool:

@@ -397,7 +397,7 @@ class BaseCoordinator(Role):
             values |= untested_values(self._round_tests.untested_clients())
         return values
 
-    def _usual_epochs(self) -> float:
+    def _usual_epochs(self) -> float | None:
         """Return the epochs of a client's training, for answers whose request this role has not seen."""
         return 1
 

@@ -18,6 +18,7 @@ from roleml.library.compat import declared
 from roleml.library.models.arrays import is_numeric, is_tensor, named
 from roleml.library.models.entries import Entries, digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.answers import Answer, messages_for
@@ -450,7 +451,9 @@ class PartialSum:
     def _record_epochs(self, answer: Answer) -> None:
         """Record in the round how many epochs a client was asked to train."""
         epochs = answer.message.args.get("num_epochs")
-        if isinstance(epochs, int | float):
+        if LOCAL_STEPS in answer.message.args:
+            self.round.epochs[answer.client] = None
+        elif isinstance(epochs, int | float):
             self.round.epochs[answer.client] = epochs
 
     def _fail(self, client: RoleInstanceID, reason: str | Exception) -> None:

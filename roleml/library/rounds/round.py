@@ -113,23 +113,25 @@ class Round:
     waited_s: float = 0.0
     #: the number of merged updates of the clients that may have several: see `contributions`
     update_counts: Counter[RoleInstanceID] = field(default_factory=Counter)
-    #: the epochs that each answering client was asked to train, where this role has asked it
-    epochs: dict[RoleInstanceID, float] = field(default_factory=dict)
+    #: the epochs that each answering client was asked to train, where this role has asked it;
+    #: None for `local_steps`
+    epochs: dict[RoleInstanceID, float | None] = field(default_factory=dict)
     #: the `trained_samples` of the run up to the end of this round, if they are known
     total_samples: int | None = None
 
-    def trained_samples(self, usual_epochs: float) -> int | None:
+    def trained_samples(self, usual_epochs: float | None) -> int | None:
         """Return the samples times the epochs of all merged updates, or None if a client has told no size.
 
-        `usual_epochs` holds for the clients that are not in `epochs`.
+        `usual_epochs` holds for the clients that are not in `epochs`. With None, a client tells its count.
         """
         answers = self.late_answers | self.answers
         total = 0.0
         for client, updates in self.contributions.items():
-            samples = value_at(answers.get(client), "data_size")
+            epochs = self.epochs.get(client, usual_epochs)
+            samples = value_at(answers.get(client), "trained_samples" if epochs is None else "data_size")
             if not isinstance(samples, int | float):
                 return None
-            total += updates * samples * self.epochs.get(client, usual_epochs)
+            total += updates * samples * (1 if epochs is None else epochs)
         if not math.isfinite(total):  # a client may claim any size
             return None
         return round(total)

@@ -22,6 +22,14 @@ from roleml.library.models.torch.batches import CLASS_LOSSES, as_batch, labels_f
 from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.updates.gaussian import add_noise
+from roleml.shared.errors import option_error
+
+#: the advice for each option of `StepOptions`
+_INSTEAD = {
+    "max_grad_norm": "write 'clip', which bounds the gradient of each record",
+    "accumulate": "raise 'batch_size' instead",
+    "precision": "remove it, since the gradients of records are clipped in full precision",
+}
 
 
 def refusal(reason: str) -> ValueError:
@@ -44,6 +52,8 @@ def check_model(model: Any) -> None:
         raise ValueError(f"the privacy of records needs a torch module, not {type(model).__qualname__}")  # noqa: TRY004
     if isinstance(model, ModuleModel) and model._fit is not None:
         raise refusal("DP-SGD has its own training loop, and would never call 'fit'; remove that option")
+    for name in model.used_step_options() if isinstance(model, ModuleModel) else ():
+        raise option_error(name, f"does not work with 'of: records'; {_INSTEAD[name]}")
     opacus, module = _opacus(), model.module.train()
     errors = [  # Opacus does not look at layers without parameters
         f"its layer {name!r} keeps statistics of several records"
@@ -59,9 +69,16 @@ def check_model(model: Any) -> None:
 
 
 def train_privately(
-    model: SimpleTorchModel, records: Any, steps: int, norm: float, multiplier: float
+    model: SimpleTorchModel,
+    records: Any,
+    steps: int,
+    norm: float,
+    multiplier: float,
+    count: int | None = None,
 ) -> None:
     """Train for an epoch. In each step, each of the `records` takes part with the probability `1 / steps`.
+
+    The epoch has `count` steps, and by default `steps`.
 
     The batches and the noise come from the operating system's generator. That of torch, which Opacus would
     use, has the seed of the run, and the server knows it.
@@ -75,7 +92,7 @@ def train_privately(
             expected_batch_size=None,
             loss_reduction="sum",
         )
-        for _ in range(steps):
+        for _ in range(count or steps):
             check_cancelled()
             clipping.zero_grad(set_to_none=True)
             chosen = np.flatnonzero(np.frombuffer(os.urandom(8 * size), np.uint64) % steps == 0)

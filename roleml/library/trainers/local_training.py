@@ -6,7 +6,7 @@ import copy
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -32,8 +32,10 @@ from roleml.library.data.loading import Batches
 from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.trainers.current_client import as_client
+from roleml.library.trainers.local_steps import ChosenBatches, DataPosition, split_steps
 from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.seeding import seeded_training
@@ -112,6 +114,8 @@ class LocalTrainer:
         """The current or last epoch, counted from 0 over all rounds; -1 before the first."""
         self.passes = Passes()
         self._warned_of_size = False
+        #: with `local_steps`, the place in the data of each model that an algorithm trains, by its prefix
+        self.__positions: dict[str, DataPosition] = {}
 
     def answer(self, model: Any, data: Any, request: Request) -> dict[str, Any]:
         """Train, and return the `update`, the number of samples (`data_size`) and the last `metrics`.
@@ -207,6 +211,8 @@ class LocalTrainer:
             "metrics": local.metrics,
             **_schema_digest(data),
         }
+        if LOCAL_STEPS in hyperparams and self.passes.samples is not None:
+            answer["trained_samples"] = self.passes.samples * request.num_epochs
         if state is None:
             return answer
         return {**answer, "state": state}
@@ -245,12 +251,30 @@ class LocalTrainer:
         """Train the next epoch, and return its metrics like `run_epochs`."""
         self.epoch += 1
         began_s = time.perf_counter()
-        with seeded_training(self._role, self.epoch, model, data), self.passes.over(data) as batches:
+        steps, hyperparams = split_steps(hyperparams)
+        seeded = seeded_training(self._role, self.epoch, model, data)
+        with seeded, self.batches_of_epoch(model, data, steps, prefix) as batches:
             result = model.train(batches, **hyperparams)
         pace_training(self.passes.samples or 0, time.perf_counter() - began_s)
         metrics = self.completed(result, prefix, time.perf_counter() - began_s)
         planner.report(result)
         return metrics
+
+    @contextmanager
+    def batches_of_epoch(self, model: Any, data: Any, steps: int | None, prefix: str = "") -> Iterator[Any]:
+        """Yield all batches, or the next ones for `steps` steps of the optimiser, and count their samples.
+
+        A model that needs several batches for a step says so in its method `count_step_batches`.
+        """
+        if steps is not None:
+            per_step = model.count_step_batches() if hasattr(model, "count_step_batches") else 1
+            data = self.__positions.setdefault(prefix, DataPosition()).take(data, steps * per_step)
+        if isinstance(data, ChosenBatches):
+            self.passes.samples = len(data)
+            yield data
+        else:
+            with self.passes.over(data) as batches:
+                yield batches
 
     def completed(self, result: Mapping[str, Any], prefix: str, seconds: float) -> dict[str, Any]:
         """Report the `result` of the epoch that has just ended. Return it with `prefix` before each name."""
@@ -281,14 +305,19 @@ class LocalTrainer:
     def state_dict(self) -> dict[str, Any]:
         """Return the client's state for a checkpoint, without the model."""
         algorithm = self.memory().algorithm
-        return {
+        state = {
             "current_epoch": self.epoch,
             "algorithm": {"spec": algorithm.spec, "state": saved_state(algorithm)},
             "updates": self.updates.state_dict(),
         }
+        if self.__positions:
+            state["positions"] = {prefix: each.state_dict() for prefix, each in self.__positions.items()}
+        return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.epoch = state_dict["current_epoch"]
+        positions = state_dict.get("positions", {})
+        self.__positions = {prefix: DataPosition(**state) for prefix, state in positions.items()}
         algorithm = state_dict.get("algorithm")
         if algorithm:  # format 1 has neither algorithms nor steps for updates
             self.use(algorithm["spec"]).load_state_dict(algorithm["state"])
@@ -370,6 +399,7 @@ class _StandIn:
 
 def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator[dict[str, Any]]:
     """Yield the hyperparameters of each epoch. Raises RuntimeError if the planner has too few."""
+    steps, options = split_steps(options)  # a planner need not pass them on
     plan = iter(planner.make_plan(num_epochs, **options))
     for done in range(num_epochs):
         hyperparams = next(plan, None)
@@ -377,7 +407,7 @@ def plan_of(planner: TrainingPlanner, num_epochs: int, options: Any) -> Iterator
             raise RuntimeError(
                 f"the plan of {type(planner).__qualname__} ended after {done} of {num_epochs} epochs"
             )
-        yield hyperparams
+        yield hyperparams if steps is None else {**hyperparams, LOCAL_STEPS: steps}
 
 
 class ParamLoader:

@@ -15,6 +15,7 @@ from roleml.library.floors import spend
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
+from roleml.library.trainers.local_steps import split_steps
 from roleml.library.trainers.local_training import Request
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.shared.errors import option_error
@@ -62,8 +63,8 @@ class RecordTrainer(EpochTrainer):
         self.epochs = epochs
         self.norm = norm
         self.accountant = Accountant(delta)
-        #: the noise multiplier, by the number of steps in an epoch
-        self._multipliers: dict[int, float] = {}
+        #: the noise multiplier, by the number of steps in a pass over the records, and in an epoch
+        self._multipliers: dict[tuple[int, int], float] = {}
         self.__is_checked = False
 
     def _state_without_model(self) -> dict[str, Any]:
@@ -106,18 +107,20 @@ class RecordTrainer(EpochTrainer):
                     f"{own.__qualname__} is never called: to protect records, RoleML has its own training "
                     "loop, which uses only the model's module, optimiser and loss",
                 )
-        steps = math.ceil(len(batches.dataset) / batches.batch_size)
+        steps_per_pass = math.ceil(len(batches.dataset) / batches.batch_size)
+        local_steps, options = split_steps(options)
+        steps = local_steps or steps_per_pass
         for hyperparams in islice(self.planner().make_plan(num_epochs, **options), num_epochs):
             began_s = time.perf_counter()
-            if (multiplier := self._spend(steps)) is None:
+            if (multiplier := self._spend(steps_per_pass, steps)) is None:
                 warn_once(
                     self.logger, f"{self.id} has spent its epsilon of {self.epsilon:g}, and trains no more"
                 )
                 break
             self.current_epoch += 1
             with model.adjusted(**hyperparams):
-                train_privately(model, batches.dataset, steps, self.norm, multiplier)
-            pace_training(len(batches.dataset), time.perf_counter() - began_s)
+                train_privately(model, batches.dataset, steps_per_pass, self.norm, multiplier, steps)
+            pace_training(len(batches.dataset) * steps // steps_per_pass, time.perf_counter() - began_s)
             metrics = {"epsilon": self._spent}
             if not self.updates.summed:
                 metrics["noise_multiplier"] = multiplier
@@ -125,19 +128,21 @@ class RecordTrainer(EpochTrainer):
             self.epoch_completed.emit(args={**metrics, "epoch": self.current_epoch})
         return {}
 
-    def _spend(self, steps: int) -> float | None:
-        """Count an epoch, and return its noise multiplier. Return None if it would exceed the budget."""
-        if steps not in self._multipliers:
-            total, probability = steps * self.epochs, 1 / steps if steps > 1 else None
-            self._multipliers[steps] = required_multiplier(
-                self.epsilon, self.accountant.delta, total, probability
+    def _spend(self, steps_per_pass: int, steps: int) -> float | None:
+        """Count an epoch of `steps`, and return its noise multiplier, or None if it exceeds the budget."""
+        probability = 1 / steps_per_pass if steps_per_pass > 1 else None
+        key = (steps_per_pass, steps)
+        if key not in self._multipliers:
+            self._multipliers[key] = required_multiplier(
+                self.epsilon, self.accountant.delta, steps * self.epochs, probability
             )
+        multiplier = self._multipliers[key]
         after = copy.deepcopy(self.accountant)
         for _ in range(steps):
-            after.add(self._multipliers[steps], ["record"], 1 / steps if steps > 1 else None)
+            after.add(multiplier, ["record"], probability)
         if after.epsilon > self.epsilon * (1 + 1e-9):
             return None
-        if not spend(self._multipliers[steps], 1 / steps if steps > 1 else None, steps):
+        if not spend(multiplier, probability, steps):
             return None
         self.accountant = after
-        return self._multipliers[steps]
+        return multiplier

@@ -16,7 +16,7 @@ _DETAILS = {
     "model": ("model_args", "script", "start_from"),
     "data": ("target", "by", "clients", "alpha"),
     "architecture": (),
-    "algorithm": ("per_round", "epochs", "optimizer", "lr", "updates", "epsilon"),
+    "algorithm": ("per_round", "epochs", "local_steps", "optimizer", "lr", "updates", "epsilon"),
 }
 #: the arguments that tell datasets apart
 _SOURCES = ("source", "folder", "file")

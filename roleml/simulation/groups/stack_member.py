@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.logs import warn_once
 from roleml.library.data.views import DatasetView
+from roleml.library.trainers.local_steps import split_steps
 from roleml.library.trainers.local_training import LocalTrainer, Request, plan_of, trained_ahead
 from roleml.library.trainers.seeding import seeded_training
 from roleml.simulation.groups.workload import Workload
@@ -69,9 +70,10 @@ class StackMember:
                 options = next(self._plan, None)
                 if options is None:
                     return None
+                steps, options = split_steps(options)
                 # only the data draw numbers here, so a placeholder stands for the model
                 seeded = seeded_training(self._workload.role, step, NO_MODEL, self._data)
-                with seeded, self._training.passes.over(self._data) as batches:
+                with seeded, self._training.batches_of_epoch(NO_MODEL, self._data, steps) as batches:
                     prefetched = _PrefetchedBatches(self._data, batches, MOST_DATA_BYTES / stack_size)
         except Exception as error:  # noqa: BLE001  # the client's task raises it
             self._error = error

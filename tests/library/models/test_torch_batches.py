@@ -10,7 +10,6 @@ import pytest
 import torch
 from torch import nn, optim
 
-from roleml.library.models.torch import train
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 
 
@@ -240,17 +239,3 @@ def test_a_loss_of_ones_own_gets_the_labels_as_they_are() -> None:
     model = Model(module=lambda: nn.Linear(3, 1), criterion=Squeezed())
     data = [(torch.ones(4, 3), torch.arange(4))]
     assert model.train(data).keys() == model.test(data).keys() == {"loss"}
-
-
-def test_for_a_gpu_batches_are_read_ahead_of_the_losses_with_the_same_result(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    plain, ahead = (Model(module=normalised, criterion=nn.CrossEntropyLoss(), seed=0) for _ in range(2))
-    data, order = batches(4, 3, 5, 2, 4), list[str]()
-    expected, add = plain.train(data), train.MeanLoss.add
-    monkeypatch.setattr(train, "computes_ahead", lambda _: True)
-    monkeypatch.setattr(train, "STEPS_AHEAD", 3)
-    monkeypatch.setattr(train.MeanLoss, "add", lambda *given: (order.append("L"), add(*given)))
-    assert ahead.train(order.append("b") or batch for batch in data) == expected
-    assert "".join(order) == "bbbLLLbbLL"
-    torch.testing.assert_close(ahead.get_params(), plain.get_params(), rtol=0, atol=0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -153,6 +154,19 @@ class BroadcastWatch(TorchFunctionMode):
         return result
 
 
+def read_numbers(values: Sequence[float | torch.Tensor]) -> list[float]:
+    """Return single numbers as floats, with one transfer for all that are on an accelerator."""
+    unread = {
+        position: value.reshape(())
+        for position, value in enumerate(values)
+        if isinstance(value, torch.Tensor) and not value.is_cpu
+    }
+    read = {}
+    if unread:
+        read = dict(zip(unread, torch.stack(list(unread.values())).cpu().tolist(), strict=True))
+    return [float(read.get(position, value)) for position, value in enumerate(values)]
+
+
 class MeanLoss:
     """The mean of a loss over the samples of several batches."""
 
@@ -160,19 +174,38 @@ class MeanLoss:
         """Start an empty running mean. The loss function `criterion` decides how batches are weighted."""
         self._criterion = criterion
         self._sum = self._weight = 0.0
+        #: the losses that are still on an accelerator, each with its weight
+        self._unread: list[tuple[torch.Tensor, float | torch.Tensor]] = []
 
-    def add(self, loss: float, y: torch.Tensor) -> None:
-        """Add the loss of a batch, which `criterion` has returned for the labels `y`."""
-        weight: float = y.shape[0]
-        if type(self._criterion) in CLASS_LOSSES and not y.is_floating_point():
-            ignored = self._criterion.ignore_index
-            weights = self._criterion.weight
-            if isinstance(weights, torch.Tensor):
-                weight = weights[y[y != ignored]].sum().item()
-            elif y.dim() == 1:
-                weight -= y.tolist().count(ignored)  # for a batch, much quicker than operations of torch
-            else:
-                weight = torch.as_tensor(y != ignored).sum().item()
+    def add(self, loss: float | torch.Tensor, y: torch.Tensor) -> None:
+        """Add the loss of a batch, which `criterion` has returned for the labels `y`.
+
+        A tensor on an accelerator is only read by `metrics`, since reading it waits for the device.
+        """
+        weight = self._weight_of(y)
+        if not isinstance(loss, torch.Tensor):
+            self._count(loss, float(weight))
+        elif loss.is_cpu:
+            self._count(loss.item(), float(weight))
+        else:
+            self._unread.append((loss.detach(), weight))
+
+    def _weight_of(self, y: torch.Tensor) -> float | torch.Tensor:
+        """Return the divisor of a batch's mean loss. Labels on an accelerator stay there."""
+        if type(self._criterion) not in CLASS_LOSSES or y.is_floating_point():
+            return y.shape[0]
+        ignored = self._criterion.ignore_index
+        weights = self._criterion.weight
+        if weights is None and y.is_cpu and y.dim() == 1:
+            return y.shape[0] - y.tolist().count(ignored)  # much quicker than operations of torch
+        is_counted = torch.as_tensor(y != ignored)
+        if not isinstance(weights, torch.Tensor):
+            return is_counted.sum()
+        if y.is_cpu:
+            return weights[y[is_counted]].sum()
+        return (weights[y * is_counted] * is_counted).sum()  # a mask as an index would wait, too
+
+    def _count(self, loss: float, weight: float) -> None:
         if weight:
             is_summed = getattr(self._criterion, "reduction", "mean") == "sum"
             self._sum += loss if is_summed else loss * weight
@@ -180,6 +213,11 @@ class MeanLoss:
 
     def metrics(self) -> dict[str, float]:
         """Return the mean as `loss`, or `{}` without samples."""
+        losses = read_numbers([loss for loss, _ in self._unread])
+        weights = read_numbers([weight for _, weight in self._unread])
+        self._unread.clear()
+        for loss, weight in zip(losses, weights, strict=True):
+            self._count(loss, weight)
         if not self._weight:
             return {}
         return {"loss": self._sum / self._weight}
@@ -216,7 +254,7 @@ def labels_for_loss(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor
     """
     if type(criterion) in CLASS_LOSSES:
         if y.is_floating_point():
-            return y.to(outputs.dtype)
+            return y.to(_label_dtype(outputs))
         if y.shape[1:] == (1,) and outputs.dim() == 2:  # such as a column of a table
             return y[:, 0]
         return y
@@ -227,4 +265,11 @@ def labels_for_loss(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor
             f"the loss {type(criterion).__name__} compares each output with a label, but the outputs have "
             f"the shape {tuple(outputs.shape)}, and the labels {tuple(y.shape)}"
         )
-    return y.to(outputs.dtype).reshape(outputs.shape)
+    return y.to(_label_dtype(outputs)).reshape(outputs.shape)
+
+
+def _label_dtype(outputs: torch.Tensor) -> torch.dtype:
+    """Return the type of the outputs, but float32 under autocast, which computes a loss in that type."""
+    if outputs.dtype in (torch.float16, torch.bfloat16) and torch.is_autocast_enabled(outputs.device.type):
+        return torch.float32
+    return outputs.dtype

@@ -15,6 +15,7 @@ import torch
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.models.frameworks import lightning_package_of
+from roleml.library.models.torch.step_options import StepOptions
 
 logger = logging.getLogger("roleml.models")
 
@@ -54,6 +55,7 @@ def new_trainer(
     max_epochs: int,
     callbacks: Mapping[str, Any] | None = None,
     progress: Mapping[str, Any] | None = None,
+    step_options: StepOptions | None = None,
 ) -> Iterator[Any]:
     """Yield a `Trainer` that prints nothing, writes no files, and does not call the module's `setup`.
 
@@ -62,6 +64,7 @@ def new_trainer(
     Args:
         callbacks: functions by the name of a callback's hook, such as "on_train_start".
         progress: a result of `progress_of`, with the state of the module's own callbacks.
+        step_options: the precision, accumulation and clipping. They keep the scaler's state.
     """
     lightning = lightning_package_of(module)
     hooks: dict[str, Any] = dict.fromkeys(("prepare_data", "setup", "configure_model", "teardown"), skip)
@@ -73,6 +76,12 @@ def new_trainer(
     devices: Any = 1
     if device.type == "cuda" and device.index is not None:
         devices = [device.index]
+    plugins = [environments.LightningEnvironment()]  # one process, also in Slurm
+    steps = step_options or StepOptions()
+    scaler = steps.new_scaler(device)
+    if steps.precision is not None:  # the argument `precision` would replace fp16 by bf16 on a CPU
+        name = {"bf16": "bf16-mixed", "fp16": "16-mixed"}[steps.precision]
+        plugins.append(lightning.plugins.MixedPrecision(name, device.type, scaler))
     with rng_state.exclusive(), _silenced(), replaced_hooks(module, hooks):
         try:
             yield lightning.Trainer(
@@ -80,7 +89,9 @@ def new_trainer(
                 devices=devices,
                 max_epochs=max_epochs,
                 callbacks=[callback],
-                plugins=[environments.LightningEnvironment()],  # one process, also in Slurm
+                plugins=plugins,
+                accumulate_grad_batches=steps.batches_per_step,
+                gradient_clip_val=steps.max_grad_norm,
                 logger=lightning.loggers.logger.DummyLogger(),
                 log_every_n_steps=0,
                 num_sanity_val_steps=0,
@@ -89,6 +100,7 @@ def new_trainer(
                 enable_progress_bar=False,
                 enable_model_summary=False,
             )
+            steps.keep_scale(scaler)
         finally:
             module.trainer = None
 

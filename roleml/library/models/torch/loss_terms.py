@@ -29,6 +29,11 @@ def expecting_term(optimizer: Optimizer) -> Iterator[None]:
             _expecting.discard(optimizer)
 
 
+def expects_term(optimizer: Optimizer) -> bool:
+    """Return True within `expecting_term(optimizer)`."""
+    return optimizer in _expecting
+
+
 def backward(loss: torch.Tensor, optimizer: Optimizer) -> None:
     """Backpropagate a loss. Within `expecting_term(optimizer)`, retain its graph for an extra loss term."""
     torch.autograd.backward(loss, retain_graph=optimizer in _expecting)

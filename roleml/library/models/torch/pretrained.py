@@ -23,8 +23,11 @@ from torch.optim import Optimizer
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.batches import MeanLoss
 from roleml.library.models.torch.copies import copy_module
+from roleml.library.models.torch.step_options import StepOptions
 from roleml.library.models.torch.tokens import Tokens
+from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
@@ -58,6 +61,7 @@ class PretrainedModel(SimpleTorchModel):
 
     applies_lr = trains_as_usual = True
     one_hot_axis = None
+    __step_options = StepOptions()
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -73,6 +77,9 @@ class PretrainedModel(SimpleTorchModel):
         optimizer_args: Mapping[str, Any] | None = None,
         lr: float | None = None,
         images: bool = False,
+        precision: str | None = None,
+        accumulate: int | None = None,
+        max_grad_norm: float | None = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """Load a pretrained model and add LoRA adapters. Return the module, its optimiser and the loss.
 
@@ -87,6 +94,9 @@ class PretrainedModel(SimpleTorchModel):
             dtype: the type of the frozen weights, such as `bfloat16`.
             optimizer: see `make_optimizer`.
             images: the samples are images `(channels, height, width)` from 0 to 1.
+            precision: `bf16` or `fp16`, for mixed precision in the training.
+            accumulate: the number of batches for each step of the optimiser.
+            max_grad_norm: the norm to which the gradients are clipped before each step.
         """
         self.skip_frozen = True
         self._task = task
@@ -132,6 +142,8 @@ class PretrainedModel(SimpleTorchModel):
                     f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'"
                 ) from error
         train_in_float32(network)
+        self.__step_options = StepOptions(precision, accumulate, max_grad_norm)
+        self.__step_options.check(network, None, self.device)
         return (
             network,
             make_optimizer(network, optimizer, optimizer_args, lr),
@@ -147,21 +159,23 @@ class PretrainedModel(SimpleTorchModel):
         return implied_lr(arguments)
 
     def train(self, data: Iterable[Any], **options: Any) -> dict[str, float]:
-        """Make one step for each batch. Return the mean `loss` of all labels, or of all tokens."""
+        """Train for one epoch. Return the mean `loss` of all labels, or of all tokens."""
         self.module.train()
-        total = 0.0
-        count = 0
-        with self.adjusted(**options):
-            for outputs, labels in self._outputs(data):
-                loss = self.criterion(outputs, labels)
-                self.optimizer.zero_grad()
-                loss.backward()
-                self.optimizer.step()
-                total += loss.item() * len(labels)
-                count += len(labels)
-        if not count:
-            return {}
-        return {"loss": total / count}
+        mean = MeanLoss(self.criterion)
+        steps = TrainingSteps(self.module, self.optimizer, self.criterion, self.device, self.__step_options)
+        with self.adjusted(**options), steps:
+            for batch in data:
+                with steps.forward_pass():
+                    results = list(self._outputs([batch]))  # none for texts of a single token
+                for outputs, labels in results:
+                    loss = self.criterion(outputs, labels)
+                    steps.descend(loss)
+                    mean.add(loss, labels)
+        return mean.metrics()
+
+    def count_step_batches(self) -> int:
+        """Return the number of batches for one step of the optimiser."""
+        return self.__step_options.batches_per_step
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Return the mean `loss`, with the `accuracy` of classes or the `perplexity` of a language model."""
@@ -221,8 +235,8 @@ class PretrainedModel(SimpleTorchModel):
         super().load_state_dict(state_dict)
 
     def saved_parts(self) -> Mapping[str, Any]:
-        """Return `{}`: a checkpoint needs no attributes besides the module and the optimiser."""
-        return {}
+        """Return the gradient scaler, if there is one. A checkpoint needs no other attributes."""
+        return self.__step_options.saved_parts()
 
     def _tensors_by_name(self) -> dict[str, torch.Tensor]:
         """Return the module's tensors by name, without the frozen base weights that all clients share."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import torch
 from torch import nn
@@ -13,6 +14,20 @@ from torch.optim import Optimizer
 from roleml.library.models.torch.loss_terms import add_gradients
 
 Tensors = Mapping[str, torch.Tensor]
+
+#: the hooks that each optimiser has at the moment
+_attached: WeakKeyDictionary[Optimizer, tuple[StepHooks, ...]] = WeakKeyDictionary()
+
+
+def prepare_loss_terms(optimizer: Optimizer, share: float, *, adds_now: bool) -> None:
+    """Let an algorithm's loss terms act in the optimiser's next step as if each batch's loss had them.
+
+    Args:
+        share: the batches of this step, divided by those of a complete group of accumulated batches.
+        adds_now: add the terms to the unscaled gradients at once, so that they are clipped with them.
+    """
+    for hooks in _attached.get(optimizer, ()):
+        hooks.prepare_term(share, adds_now=adds_now)
 
 
 class StepHooks:
@@ -38,6 +53,9 @@ class StepHooks:
         self._loss_term = loss_term
         self._correct = correct
         self._has_stepped = self._is_stepping = False
+        self._term_share = 1.0
+        #: the value of the loss term, if the gradients of the coming step have it already
+        self._added_term: Any = None
 
     @contextmanager
     def attached(self, optimizer: Optimizer) -> Iterator[None]:
@@ -46,11 +64,19 @@ class StepHooks:
         Raises RuntimeError at the end if the weights have changed without any step of this optimiser.
         """
         before = self._weight_norms()
-        with (
-            optimizer.register_step_pre_hook(self._before_step),
-            optimizer.register_step_post_hook(self._after_step),
-        ):
-            yield
+        outer = _attached.get(optimizer, ())
+        _attached[optimizer] = (*outer, self)
+        try:
+            with (
+                optimizer.register_step_pre_hook(self._before_step),
+                optimizer.register_step_post_hook(self._after_step),
+            ):
+                yield
+        finally:
+            if outer:
+                _attached[optimizer] = outer
+            else:
+                del _attached[optimizer]
         if not self._has_stepped and any(
             not torch.allclose(before[name], now, rtol=0, atol=0, equal_nan=True)
             for name, now in self._weight_norms().items()
@@ -60,6 +86,13 @@ class StepHooks:
                 "the algorithm has no effect, since the training has changed the weights without a step of "
                 "the model's optimiser; train with the given 'optimizer', or use the algorithm 'fedavg'"
             )
+
+    def prepare_term(self, share: float, *, adds_now: bool) -> None:
+        """Set the weight of the next step's loss term, and possibly add it: see `prepare_loss_terms`."""
+        self._term_share = share
+        self._added_term = None
+        if adds_now:
+            self._added_term = self._add_term()
 
     def _weight_norms(self) -> dict[str, torch.Tensor]:
         """Return the norm of each trainable parameter by name, as a cheap way to detect changes."""
@@ -131,8 +164,12 @@ class StepHooks:
         """Backpropagate the algorithm's extra loss term. Return its value, or 0.0 if there is none."""
         if self._loss_term is None:
             return 0.0
+        if self._added_term is not None:
+            return self._added_term
         with torch.enable_grad():
             term = self._loss_term(self._weights())
+            if self._term_share != 1 and isinstance(term, torch.Tensor):
+                term = term * self._term_share
             add_gradients(term)
         if isinstance(term, torch.Tensor):
             return term.detach().reshape(())

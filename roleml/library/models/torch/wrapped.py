@@ -22,7 +22,7 @@ from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras_copies import with_first_names
 from roleml.library.models.optimizers import takes_named_parameters
-from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch, clear_gradients
+from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch
 from roleml.library.models.torch.calls import (
     batch_to_device,
     call_loss,
@@ -41,6 +41,8 @@ from roleml.library.models.torch.losses import (
     build_loss,
     resolve_option,
 )
+from roleml.library.models.torch.step_options import StepOptions
+from roleml.library.models.torch.train import default_xy_train
 from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
 from roleml.shared.errors import option_error
@@ -72,6 +74,7 @@ class ModuleModel(SimpleTorchXYModel):
     #: the result of the trial: see `probe_module`
     __found: Mapping[str, Any] = MappingProxyType({})
     __is_usual = True
+    __step_options = StepOptions()
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -93,6 +96,9 @@ class ModuleModel(SimpleTorchXYModel):
         sample: Any = None,
         changing: Sequence[str] = (),
         copies: bool = False,
+        precision: str | None = None,
+        accumulate: int | None = None,
+        max_grad_norm: float | None = None,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """Build or copy the user's module, and try it on a batch. Return it with an optimiser and a loss.
 
@@ -115,6 +121,9 @@ class ModuleModel(SimpleTorchXYModel):
             changing: frozen parameters that the training changes, so that `skip_frozen` must not leave them
                 out.
             copies: copy the module that the class or function returns, since its calls share layers.
+            precision: `bf16` or `fp16`, for mixed precision in the training.
+            accumulate: the number of batches for each step of the optimiser.
+            max_grad_norm: the norm to which the gradients are clipped before each step.
 
         Raises:
             TypeError, ValueError: the module does not fit the data.
@@ -150,6 +159,14 @@ class ModuleModel(SimpleTorchXYModel):
                 criterion = _StandardisedLoss(criterion, scale[1])
         self._fit: Callable[..., Any] | None = as_definition(fit)
         self._evaluate: Callable[..., Any] | None = as_definition(evaluate)
+        step_options = StepOptions(precision, accumulate, max_grad_norm)
+        if step_options.used:
+            if fit is not None:
+                raise option_error(
+                    step_options.used[0], "has no effect with 'fit'; apply it in that function"
+                )
+            step_options.check(network, criterion, self.device)
+            self.__step_options = step_options
         self.module = network
         self._view_frozen_weights().include(changing)
         return network, make_optimizer(network, optimizer, optimizer_args, lr), criterion
@@ -196,7 +213,16 @@ class ModuleModel(SimpleTorchXYModel):
     def saved_parts(self) -> Mapping[str, Any]:
         """Return the attributes that a checkpoint stores besides the module and the optimiser, by name."""
         parts = super().saved_parts()
-        return {name: value for name, value in parts.items() if not name.startswith("_ModuleModel__")}
+        own = {name: value for name, value in parts.items() if not name.startswith("_ModuleModel__")}
+        return own | self.__step_options.saved_parts()
+
+    def used_step_options(self) -> list[str]:
+        """Return which of `precision`, `accumulate` and `max_grad_norm` change the training."""
+        return self.__step_options.used
+
+    def count_step_batches(self) -> int:
+        """Return the number of batches for one step of the optimiser."""
+        return self.__step_options.batches_per_step
 
     def drop_gradients(self) -> None:
         """Free the gradients, unless a user's `fit` function may accumulate them over rounds."""
@@ -207,9 +233,9 @@ class ModuleModel(SimpleTorchXYModel):
     def trains_in_stacks(self) -> bool:
         """True if a simulation may train many such models as one computation, without calling `train`.
 
-        That needs the default training loop: plain batches `(x, y)`, and no `fit` function of the user.
+        That needs the default training loop: plain batches `(x, y)`, no `StepOptions`, and no `fit`.
         """
-        return self._fit is None and not self.__found.get("arranges")
+        return self._fit is None and not self.__found.get("arranges") and not self.__step_options.used
 
     @property
     def reads_round(self) -> bool:
@@ -226,6 +252,11 @@ class ModuleModel(SimpleTorchXYModel):
         if self._fit is None and self.__found.get("arranges"):
             with self.adjusted(**options):
                 return self.__train_on_any_batches(data)
+        if self.__step_options.used:
+            with self.adjusted(**options):
+                return default_xy_train(
+                    self.module, self.optimizer, self.criterion, data, self.device, self.__step_options
+                )
         if self._fit is None:
             return super().train(data, **options)
         rng_state.forbid_lending()  # `fit` may call a built-in loop
@@ -338,19 +369,23 @@ class ModuleModel(SimpleTorchXYModel):
         )
         y: Any = next(iter(targets.values()), None)
         if type(self.criterion) in CLASS_LOSSES and self.__found["match"] != "each":
-            mean.add(loss.item(), y.flatten().long())
+            mean.add(loss, y.flatten().long())
         else:
-            mean.add(loss.item(), torch.empty(size))  # only the number of samples counts
+            mean.add(loss, torch.empty(size))  # only the number of samples counts
         return outputs, loss, y
 
     def __train_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
         """Make one optimiser step per batch, also for dicts or several targets. Return the mean `loss`."""
         self.module.train()
         mean = MeanLoss(self.criterion)
-        steps = TrainingSteps(self.module, self.optimizer, self.criterion, self.device)
-        for batch in data:
-            clear_gradients(self.optimizer)
-            steps.descend(self.__forward(batch, mean)[1])
+        with TrainingSteps(
+            self.module, self.optimizer, self.criterion, self.device, self.__step_options
+        ) as steps:
+            for batch in data:
+                with steps.forward_pass():
+                    loss = self.__forward(batch, mean)[1]
+                steps.descend(loss)
+                del loss  # with its graph, before the next one is built
         return mean.metrics()
 
     def __test_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:

@@ -528,7 +528,8 @@ class _Stack:
             if not is_slice:
                 for name, tensor in values.items():
                     self._values[name][rows] = tensor
-        for row, loss, y in zip(row_numbers, losses.tolist(), labels.unbind(), strict=True):
+        client_losses = losses.tolist() if losses.is_cpu else losses.unbind()
+        for row, loss, y in zip(row_numbers, client_losses, labels.unbind(), strict=True):
             self._means[row].add(loss, y)
         return results
 
