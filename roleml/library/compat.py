@@ -31,6 +31,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "can_drop_gradients": (("drop_gradients",), False),
     "params_are_state_dict": (("get_params",), False),
     "allows_views": (("get_params", "set_params", "update_params", "params_in_place"), False),
+    "observed_test": (("test", "scores", "outputs"), None),
     "test_metrics": (("test",), ()),
     # datasets
     "has_plain_items": (("__getitem__",), False),

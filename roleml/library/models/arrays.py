@@ -138,7 +138,9 @@ def is_image_shape(shape: tuple[int, ...]) -> bool:
 
     A small target with two axes, such as a forecast of several quantities, counts as columns.
     """
-    return len(shape) > 2 or (len(shape) == 2 and shape[0] * shape[1] > 1024)
+    return (len(shape) > 2 and sum(size > 1 for size in shape) > 1) or (
+        len(shape) == 2 and shape[0] * shape[1] > 1024
+    )
 
 
 def one_hot_axis_of(model: Any, scores: Any) -> int | None:

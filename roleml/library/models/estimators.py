@@ -17,6 +17,7 @@ from sklearn.utils.class_weight import compute_sample_weight
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_labels, as_metrics
 from roleml.library.models.consensus import Consensus, is_least_squares
+from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.pipelines import Steps
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -310,6 +311,10 @@ class EstimatorModel:
         The loss is the cross entropy, or the mean squared error. A user's `evaluate` function replaces these
         metrics. Without batches, the result is `{}`.
         """
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         if self._evaluate is not None:
             if self._task == "classification":
                 data = ((x, self._labels[y]) for x, y in data)
@@ -318,6 +323,9 @@ class EstimatorModel:
                 return {}
             return as_metrics(self._evaluate(self.unwrapped(), batches), self._task)
         scored_batches = [(self.scores(x), y) for x, y in data]
+        if observe is not None:
+            for scores, y in scored_batches:
+                observe(ObservedBatch(y, scores.copy))
         if not scored_batches:
             return {}
         scores, y = map(np.concatenate, zip(*scored_batches, strict=True))

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -37,6 +38,7 @@ from roleml.library.models.keras_outputs import (
     split_scale,
     with_real_outputs,
 )
+from roleml.library.models.observed import MetricSums, Observe, ObservedBatch, is_read_on_demand
 from roleml.library.models.optimizers import warn_of_high_rate
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -109,6 +111,8 @@ class KerasModel:
         self._evaluate = as_definition(evaluate)
         self._device = device
         self._lock = threading.RLock()
+        #: True once Keras's own evaluation has given an accuracy
+        self._reports_accuracy = False
         self._has_built_metrics = False
         definition = as_definition(module)  # its file may choose the backend
         with self._in_use():
@@ -350,6 +354,10 @@ class KerasModel:
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Return the loss, the compiled metrics and a classifier's `accuracy`, or `{}` without batches."""
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         if isinstance(data, Iterator):
             data = list(data)
         # on torch, Keras's loader draws a global random number, which another client's dropout would miss
@@ -358,26 +366,46 @@ class KerasModel:
                 pairs = self._batches_for_user(data)
                 with self._in_unit_of_targets() as network:
                     return as_metrics(self._evaluate(network, pairs), self._task) if pairs else {}
-            batches = self._batches_for_keras(data)
-            if batches is None:
-                return {}
-            metrics = _scalar_metrics(self._predicting.evaluate(batches, verbose=0, return_dict=True))
-            if "accuracy" not in metrics and (self._task == "classification" or self.predicts_one_class):
-                metrics["accuracy"] = self._accuracy(data)
-            return metrics
+            return self._evaluate_with_keras(data, observe)
 
-    def _accuracy(self, data: Iterable[Any]) -> float:
-        """Return the share of the labels whose class has the highest probability."""
-        correct = 0
-        counted = 0
-        for x, y in data:
-            labels = as_array(y)
-            if self.predicts_one_class:
-                labels = labels.argmax(axis=-1)
-            labels = labels.ravel()
-            correct += int((self.scores(x).argmax(axis=self.one_hot_axis or 1).ravel() == labels).sum())
-            counted += int(((labels >= 0) & (labels < max(self._width, 2))).sum())  # others are ignored
-        return correct / max(counted, 1)
+    def _evaluate_with_keras(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Return the metrics of Keras's `evaluate`, and add a classifier's accuracy if they lack it."""
+        has_classes = self._task == "classification" or self.predicts_one_class
+        sums = MetricSums()
+
+        def score_batch(batch: Any) -> None:
+            observed = ObservedBatch(batch[1], partial(self.scores, batch[0]))
+            if observe is not None:
+                observe(observed)
+            if has_classes:
+                sums.add(MetricSums(accuracy=self._count_correct(observed)))
+
+        callbacks = []
+        may_lack_accuracy = has_classes and not self._reports_accuracy
+        if is_read_on_demand(data) and (observe is not None or may_lack_accuracy):
+            data, callback = _with_call_after_steps(data, score_batch)
+            callbacks.append(callback)
+        batches = self._batches_for_keras(data)
+        if batches is None:
+            return {}
+        logs = self._predicting.evaluate(batches, verbose=0, return_dict=True, callbacks=callbacks)
+        metrics = _scalar_metrics(logs)
+        self._reports_accuracy = "accuracy" in metrics
+        if has_classes and not self._reports_accuracy:
+            for batch in () if callbacks else data:
+                score_batch(batch)
+            metrics["accuracy"] = sums.means().get("accuracy", 0.0)
+        return metrics
+
+    def _count_correct(self, batch: ObservedBatch) -> tuple[int, int]:
+        """Return the number of labels whose class has the highest probability, and that of all labels."""
+        labels = as_array(batch.labels)
+        if self.predicts_one_class:
+            labels = labels.argmax(axis=-1)
+        labels = labels.ravel()
+        correct = batch.scores().argmax(axis=self.one_hot_axis or 1).ravel() == labels
+        is_class = (labels >= 0) & (labels < max(self._width, 2))  # others are ignored
+        return int(correct.sum()), int(is_class.sum())
 
     def scores(self, x: Any) -> Any:
         """Return the probabilities of the classes, in the second dimension, or the predicted numbers."""
@@ -495,6 +523,30 @@ class KerasModel:
         import keras
 
         return [tuple(map(keras.ops.convert_to_tensor, pair)) for pair in self._pairs(data)]
+
+
+def _with_call_after_steps(data: Iterable[Any], call: Callable[[Any], object]) -> tuple[Iterator[Any], Any]:
+    """Return the batches for Keras's `evaluate`, and a callback that calls a function with each of them.
+
+    The function may run the model. On JAX, that is only possible in a callback.
+    """
+    import keras
+
+    pending = deque[Any]()
+
+    def batches() -> Iterator[Any]:
+        for batch in data:
+            pending.append(batch)
+            yield batch
+
+    class AfterSteps(keras.callbacks.Callback):  # type: ignore[misc]  # Keras has no types
+        def on_test_batch_end(self, batch: int, logs: Any = None) -> None:
+            _ = self.model  # on JAX, this access gives the variables their values back
+            with rng_state.preserved():
+                while pending:
+                    call(pending.popleft())
+
+    return batches(), AfterSteps()
 
 
 def layers_of(network: Any, class_name: str) -> list[Any]:

@@ -25,6 +25,7 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
+from roleml.library.models.observed import MetricSums, Observe, is_read_on_demand
 from roleml.library.models.optimizers import BASE_LR, STEP_OPTIONS, options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch
@@ -263,21 +264,37 @@ class LightningModel(ModuleModel):
         The test split prefers `test_step`, and other data `validation_step`. Without a loss from these, it is
         that of `training_step`. A user's function `evaluate` replaces all this.
         """
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         if self._evaluate is not None:
-            return super().test(data)
+            return super().observed_test(data, observe)
         if isinstance(data, Iterator):
             data = list(data)
         if isinstance(data, Sized) and not data:
             return {}
-        metrics = self._measure_evaluation_step(data)
+        sums = MetricSums()
+
+        def score_batch(batch: Any) -> None:
+            with rng_state.preserved():
+                sums.add(self._metric_sums([batch], observe))
+
+        shares_pass = self.has_scores and is_read_on_demand(data)
+        # the steps must run the very module that the scores describe
+        is_changed = self._scale is not None or any(
+            overrides_hook(self._network, name) for name in _HOOKS_BEFORE_TESTS
+        )
+        metrics = self._measure_evaluation_step(data, score_batch if shares_pass and not is_changed else None)
         if "loss" not in metrics:
-            metrics = self._measure_training_step(data, self._scale) | metrics
+            on_batch = score_batch if shares_pass and not sums else None
+            metrics = self._measure_training_step(data, self._scale, on_batch) | metrics
         lacks_accuracy = self._task != "regression" and "accuracy" not in metrics
         if self.has_scores and (lacks_accuracy or "loss" not in metrics):
-            metrics = super().test(data) | metrics
+            metrics = (sums or self._metric_sums(data, observe)).means() | metrics
         return metrics
 
-    def _measure_evaluation_step(self, data: Iterable[Any]) -> dict[str, float]:
+    def _measure_evaluation_step(self, data: Iterable[Any], on_batch: _OnBatch | None) -> dict[str, float]:
         """Return the metrics of `validation_step` or `test_step`, or `{}` if the module has neither."""
         network = self._network
         stages = [stage for stage in ("validation", "test") if overrides_hook(network, f"{stage}_step")]
@@ -291,10 +308,12 @@ class LightningModel(ModuleModel):
         with rng_state.seeded("test"), self._trainer(network, {}, callbacks) as trainer:
             evaluate = {"validation": trainer.validate, "test": trainer.test}[stage]
             with self._converted_outputs(network, self._scale):
-                evaluate(network, _TrainerBatches(data), verbose=False)
+                evaluate(network, _TrainerBatches(data, on_batch=on_batch), verbose=False)
             return metrics.result(trainer)
 
-    def _measure_training_step(self, data: Iterable[Any], scale: Scale | None) -> dict[str, float]:
+    def _measure_training_step(
+        self, data: Iterable[Any], scale: Scale | None, on_batch: _OnBatch | None = None
+    ) -> dict[str, float]:
         """Return the metrics of `training_step` in evaluation mode, without a backward pass.
 
         It runs on a copy of the module, since it may store something of the held-out samples. `scale`
@@ -311,7 +330,7 @@ class LightningModel(ModuleModel):
             if network.automatic_optimization:
                 network.optimizer_step = lambda epoch, index, optimizer, closure: closure()
             with self._converted_outputs(network, scale):
-                trainer.fit(network, _TrainerBatches(data))
+                trainer.fit(network, _TrainerBatches(data, on_batch=on_batch))
             self._compare_rates(trainer.optimizers)
             return metrics.result(trainer)
 
@@ -392,6 +411,16 @@ class LightningModel(ModuleModel):
         return filter(torch.is_tensor, leaves(self._progress.get("optimizers")))
 
 
+_OnBatch = Callable[[Any], object]
+#: the hooks that may change a module for its evaluation steps, such as to averaged weights
+_HOOKS_BEFORE_TESTS = (
+    "configure_callbacks",
+    *(
+        f"on_{stage}_{event}"
+        for stage in ("validation", "test")
+        for event in ("model_eval", "start", "epoch_start", "batch_start")
+    ),
+)
 #: the hooks that compute or use gradients, or act on a trained model
 _HOOKS_THAT_TRAIN = (
     *("backward", "on_after_backward", "on_before_optimizer_step", "lr_scheduler_step"),
@@ -537,14 +566,21 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
 class _TrainerBatches(TensorBatches):
     """Batches of tensors on the CPU, as the user's own loader would yield them."""
 
-    def __init__(self, batches: Any, scale: Scale | None = None) -> None:
-        """Wrap batches. With the targets' means and deviations as `scale`, the targets are standardised."""
+    def __init__(self, batches: Any, scale: Scale | None = None, on_batch: _OnBatch | None = None) -> None:
+        """Wrap batches. With the targets' means and deviations as `scale`, the targets are standardised.
+
+        `on_batch` sees each batch before its conversion.
+        """
         super().__init__(batches)
+        self._on_batch = on_batch
         self._scale = scale
 
     def __iter__(self) -> Iterator[Any]:
         """Yield each batch. If the dataset's items are dicts, so is the batch."""
-        for batch in super().__iter__():
+        for original in self._batches:
+            if self._on_batch is not None:
+                self._on_batch(original)
+            (batch,) = TensorBatches([original])
             values = batch
             if self._scale is not None:
                 x, y = batch

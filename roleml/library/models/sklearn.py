@@ -19,6 +19,7 @@ from sklearn.neural_network import MLPClassifier, MLPRegressor
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import label_message, width_message
+from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.shared.errors import option_error
 
 Array = npt.NDArray[Any]
@@ -216,6 +217,10 @@ class MLPClassifierModel:
 
     def test(self, data: Iterable[tuple[Array, Array]]) -> dict[str, float]:
         """Return the mean `loss` over all samples, and the `accuracy` of labels; `{}` without samples."""
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         correct = 0.0
         loss = 0.0
         total = 0
@@ -225,6 +230,8 @@ class MLPClassifierModel:
                 continue
             x, y = self._validate_batch(x, y, data)
             probabilities = self.scores(x)
+            if observe is not None:
+                observe(ObservedBatch(y, probabilities.copy))
             if self.__task == "classification":
                 correct += int((probabilities.argmax(axis=1) == y).sum())
                 likelihoods = probabilities[np.arange(len(y)), y.astype(int)]

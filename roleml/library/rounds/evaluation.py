@@ -27,6 +27,7 @@ from roleml.library.rounds.metrics import (
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress, Tests
+from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
@@ -61,12 +62,12 @@ class Measuring:
 
         Metrics of the part `test` come with their confidence intervals: see `intervals_of`.
         """
+        test = ScoredTest(model, self.scores, for_intervals=part == "test")
         with self._passes.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset) as data:
-            metrics = {name: as_number(value) for name, value in model.test(data).items()}
-        if self.scores:
-            metrics |= Tally(self.scores).count(model, dataset).scores()
+            metrics = {name: as_number(value) for name, value in test.run(data).items()}
+        metrics |= test.tally.scores()
         if part == "test":
-            metrics |= intervals_of(model, dataset, metrics, self.scores)
+            metrics |= intervals_of(model, dataset, metrics, self.scores, test.predictions)
         return of_part(part, metrics)
 
     def request(self, part: str | None) -> dict[str, Any]:

@@ -23,8 +23,9 @@ from roleml.library.scoring.intervals import (
     StandardError,
     spread_terms,
 )
+from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
-from roleml.library.scoring.uncertainty import predictions_of, spreads_of
+from roleml.library.scoring.uncertainty import spreads_of
 from roleml.library.secure.vector import LARGEST_FLOAT
 from roleml.shared.intervals import SHARES
 
@@ -54,23 +55,25 @@ def client_terms(
     positions = np.arange(count)
     units = np.unique(np.where(groups == NO_GROUP, -1 - positions, groups), return_inverse=True)[1]
     terms: dict[str, Array] = {"samples": np.array([count, units.max() + 1], float)}
-    metrics = _single_numbers(model.test(batches_of(positions)))
+    has_many_units = units.max() + 1 >= _LEAST_SINGLE_UNITS
+    batches = batches_of(positions)
+    test = ScoredTest(model, scores, for_intervals=has_many_units)
+    metrics = _single_numbers(test.run(batches))
     for name, value in metrics.items():
         if abs(count * value) < LARGEST_FLOAT:
             terms[_MEAN + name] = np.array([count * value, count], float)
         else:  # a sum cannot carry NaN, so the missing samples stand for it
             terms[_MEAN + name] = np.zeros(2)
-    if scores:
-        terms |= Tally(scores).count(model, batches_of(positions)).to_terms()
+    terms |= test.tally.to_terms()
 
     is_regression = not set(scores).isdisjoint(OF_NUMBERS)
     names = list(metrics)
     if is_regression:
         names += ["mae", SQUARED_ERROR]
     spreads = {}
-    if units.max() + 1 >= _LEAST_SINGLE_UNITS:
-        predictions = predictions_of(model, batches_of(positions))
-        if predictions is not None and len(predictions.labels) == count:
+    if has_many_units:
+        predictions = test.predictions(batches)
+        if predictions is not None and predictions.samples == count:
             spreads = spreads_of(predictions, units, metrics, scores)
     if not spreads.keys() >= set(names):
         spreads = _spreads_of_folds(model, batches_of, units, is_regression=is_regression) | spreads
@@ -99,13 +102,14 @@ def _folds(units: Array) -> Iterator[Array]:
 
 def _test_fold(model: Any, batches: Any, *, is_regression: bool) -> dict[str, float]:
     """Return a model's metrics on one fold, or `{}` if the user's test cannot handle so few samples."""
+    test = ScoredTest(model, OF_NUMBERS if is_regression else ())
     try:
-        metrics = _single_numbers(model.test(batches))
+        metrics = _single_numbers(test.run(batches))
     except (ValueError, ArithmeticError, IndexError, RuntimeError) as error:
         logger.info("a fold is too small for the test, so some intervals are missing: %s", type(error))
         return {}
     if is_regression:
-        errors = Tally(OF_NUMBERS).count(model, batches).scores()
+        errors = test.tally.scores()
         metrics |= {"mae": errors["mae"], SQUARED_ERROR: errors["rmse"] ** 2}
     return metrics
 

@@ -6,7 +6,7 @@ Each client counts its predictions in a tally. The sum of the tallies is the tal
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any
@@ -16,7 +16,7 @@ import numpy.typing as npt
 
 from roleml.library.caveats import CaveatKind
 from roleml.library.floors import floors, has_effect, record_effect
-from roleml.library.models.arrays import as_array, one_hot_axis_of
+from roleml.library.models.arrays import as_array, is_image_shape, one_hot_axis_of
 from roleml.library.models.bases import Scoring
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
@@ -40,6 +40,10 @@ _KEYS = {"classes": 1, "pairs": 2, "hits": 3, "ranks": 3, "sums": 2}
 _BINS = 1024
 _BIN_STEP = 1 / 128
 _MOST_CLASSES = 100_000
+#: The rows of the table "sums" are the count, |error|, error², y and y². This further row counts images.
+_IMAGES = 5
+#: the number of outputs that are counted at once, which limits the memory for a batch of masks
+_BLOCK = 2**17
 #: the share of a sum of squares that may be an error of rounding
 _ROUNDING = 1e-14
 
@@ -50,6 +54,14 @@ def check_scores(names: Collection[str]) -> None:
         raise option_error("scores", f"has {name!r}{did_you_mean(str(name), SCORES, list_all_up_to=10)}")
     if len({name in OF_NUMBERS for name in names}) > 1:
         raise option_error("scores", "has metrics for classes and for a regression; keep one kind")
+
+
+def require_scores(model: Any) -> None:
+    """Raise ValueError if a model lacks the method `scores`."""
+    if not isinstance(model, Scoring):
+        raise option_error(
+            "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
+        )
 
 
 def may_be_hidden(name: str) -> bool:
@@ -67,7 +79,8 @@ class Tally:
     """Counts and sums from which the scores `names` follow.
 
     With two classes, `f1`, `precision`, `recall` and `auc` are those of the second. With more classes, or
-    several labels, they are means over the classes that occur (macro).
+    several labels, they are means over the classes that occur (macro). `mae`, `rmse` and `r2` are means over
+    the columns of the target. All values of images, or of targets of several sizes, form one column.
 
     At a hub, the sites' rule `min_count` hides all these scores if the clients have too few rows of a class.
     """
@@ -75,36 +88,52 @@ class Tally:
     def __init__(self, names: Collection[str]) -> None:
         check_scores(names)
         self._names = names
-        self._tables: dict[str, dict[tuple[int, ...], float]] = {name: defaultdict(float) for name in _KEYS}
+        self._tables: dict[str, dict[tuple[int, ...], float]] = defaultdict(partial(defaultdict, float))
+        #: the table "sums", with a column for each target
+        self.__sums: Array = np.zeros((_IMAGES + 1, 0))
         self.__is_of_clients = False
 
     def count(self, model: Any, data: Iterable[Any]) -> Tally:
         """Count the predictions of a model for batches `(x, y)`. Raises ValueError if they do not fit."""
-        if not isinstance(model, Scoring):
-            raise option_error(
-                "scores", f"needs a model with the method scores(x), which {type(model).__name__} lacks"
-            )
-        of_classes = partial(self._count_classification, model)
-        if set(self._names) <= set(OF_NUMBERS):
-            add = self._count_regression
-        else:
-            add = of_classes
+        require_scores(model)
         for x, y in data:
             if len(y):
-                add(as_array(model.scores(x)).astype(float), as_array(y))
+                self.count_batch(model, as_array(model.scores(x)).astype(float, copy=False), y)
+        return self
+
+    def count_batch(self, model: Any, scores: Array, y: Any) -> Tally:
+        """Count the `scores` that a model has given for a batch with the labels `y`, like `count`."""
+        if set(self._names) <= set(OF_NUMBERS):
+            self._count_regression(scores, as_array(y))
+        else:
+            self._count_classification(model, scores, as_array(y))
         return self
 
     def to_message(self) -> dict[str, Array]:
         """Return the counts that a client sends."""
-        filled = {name: table for name, table in self._tables.items() if table}
-        return {name: np.array([(*key, count) for key, count in filled[name].items()]) for name in filled}
+        filled = {name: self._tables[name] for name in _KEYS if self._tables[name]}
+        message = {name: np.array([(*key, count) for key, count in filled[name].items()]) for name in filled}
+        if self.__sums.size:
+            sums = self.__sums if self.__sums[_IMAGES].any() else self.__sums[:_IMAGES]
+            message["sums"] = np.column_stack([*np.indices(sums.shape).reshape(2, -1), sums.ravel()])
+        return message
 
     def add(self, message: Any) -> None:
         """Add the counts of a client. Raises ValueError, and adds nothing, if they are malformed."""
         if not isinstance(message, Mapping) or not all(map(_is_valid_table, message.items())):
             raise ValueError("the answer has no valid counts for 'scores'")
         self.__is_of_clients = True
+        self.add_own(message)
+
+    def add_own(self, message: Mapping[str, Array]) -> None:
+        """Add the counts of another tally of the same owner, which need no check and are never hidden."""
         for name, rows in message.items():
+            if name == "sums":
+                kinds, columns = rows[:, :2].astype(int).T
+                sums = np.zeros((_IMAGES + 1, columns.max(initial=-1) + 1))
+                np.add.at(sums, (kinds, columns), rows[:, 2])
+                self._add_sums(sums)
+                continue
             for *key, count in rows.tolist():
                 self._tables[name][tuple(map(int, key))] += count
 
@@ -141,10 +170,21 @@ class Tally:
         """Add a batch's errors and targets to the sums from which MAE, RMSE and R2 follow."""
         if predicted.size != y.size:
             raise option_error("scores", f"has {', '.join(self._names)}, but the model predicts classes")
-        y = y.reshape(len(y), -1).astype(float)
-        error = predicted.reshape(y.shape) - y
-        for key, value in np.ndenumerate(np.sum([np.ones_like(y), abs(error), error**2, y, y**2], axis=1)):
-            self._tables["sums"][key] += value
+        if not is_image_shape(y.shape[1:]):
+            self._add_sums(_error_sums(predicted.reshape(len(y), -1), y.reshape(len(y), -1)))
+            return
+        outputs = predicted.reshape(-1, 1)
+        targets = y.reshape(-1, 1)
+        for start in range(0, y.size, _BLOCK):
+            self._add_sums(_error_sums(outputs[start : start + _BLOCK], targets[start : start + _BLOCK]))
+        self.__sums[_IMAGES, :1] += len(y)
+
+    def _add_sums(self, sums: Array) -> None:
+        """Add to the table "sums", and widen it if necessary."""
+        width = sums.shape[1]
+        if width > self.__sums.shape[1]:
+            self.__sums = np.hstack([self.__sums, np.zeros((len(sums), width - self.__sums.shape[1]))])
+        self.__sums[:, :width] += sums
 
     def _count_classification(self, model: Any, chances: Array, y: Array) -> None:
         """Count a model's probabilities for a batch against the labels `y`, except for its `ignore_index`."""
@@ -161,37 +201,59 @@ class Tally:
                 y = y.argmax(axis=axis)
                 chances = np.moveaxis(chances, axis, 1)
         size = chances.shape[1]
-        several = y.shape == chances.shape
-        chances = np.nan_to_num(np.moveaxis(chances, 1, -1).reshape(-1, size))
         self._tables["classes"][size,] += len(y)
-        if several:
-            true = np.moveaxis(y, 1, -1).reshape(-1, size) > 0.5
-            self._count_keys("hits", np.arange(size), true, chances > 0.5)
+        if y.shape == chances.shape:
+            y = np.moveaxis(y, 1, -1).reshape(-1, size)
         else:
-            counted = (
-                (y.ravel() >= 0) & (y.ravel() < size) & (y.ravel() != ignored)
-            )  # a loss may ignore a label
+            y = y.ravel()
+        chances = np.moveaxis(chances, 1, -1).reshape(-1, size)
+        if len(chances) != len(y):
+            raise option_error(
+                "scores", f"needs a prediction for each label, and gets {len(chances)} for {len(y)}"
+            )
+        step = max(_BLOCK // size, 1)
+        for start in range(0, len(y), step):
+            self._count_rows(np.nan_to_num(chances[start : start + step]), y[start : start + step], ignored)
+
+    def _count_rows(self, chances: Array, y: Array, ignored: int | None) -> None:
+        """Count rows of probabilities. `y` has a class for each row, or a row of labels."""
+        classes = np.arange(chances.shape[1])
+        if y.ndim == 2:
+            true = y > 0.5
+            self._count_keys("hits", classes, true, chances > 0.5)
+        else:
+            counted = (y >= 0) & (y < len(classes))
+            if ignored is not None:
+                counted &= y != ignored
             chances = chances[counted]
-            y = y.ravel()[counted]
-            true = y[:, None] == np.arange(size)
+            y = y[counted]
+            true = y[:, None] == classes
             self._count_keys("pairs", y, chances.argmax(axis=1))
         if "auc" in self._names:
             odds = np.log(chances + 1e-300) - np.log(1 - chances + 1e-300)
-            self._count_keys("ranks", np.arange(size), true, np.round(odds / _STEP))
+            self._count_keys("ranks", classes, true, np.round(odds / _STEP))
 
     def _count_keys(self, name: str, *keys: Array) -> None:
         """Count each tuple of the broadcast arrays `keys` in the table `name`."""
-        columns = (each.ravel().astype(int).tolist() for each in np.broadcast_arrays(*keys))
-        for key, count in Counter(zip(*columns, strict=True)).items():
-            self._tables[name][key] += count
+        columns = np.array([each.ravel() for each in np.broadcast_arrays(*keys)], int)
+        if not columns.size:
+            return
+        lowest = columns.min(axis=1, keepdims=True)
+        columns -= lowest
+        shape = tuple(columns.max(axis=1) + 1)
+        codes, counts = np.unique(np.ravel_multi_index(tuple(columns), shape), return_counts=True)
+        found = np.array(np.unravel_index(codes, shape)) + lowest
+        for key, count in zip(found.T.tolist(), counts.tolist(), strict=True):
+            self._tables[name][tuple(key)] += count
 
     def _regression_scores(self) -> dict[str, Any]:
         """Return MAE, RMSE and R2, as means over the targets, or `{}` without samples."""
-        sums = self._tables["sums"]
-        if not sums:
+        sums = self.__sums
+        if not sums.size:
             return {}
-        targets = sorted({target for _, target in sums})
-        count, absolute, squared, y, y2 = np.array([[sums[at, each] for each in targets] for at in range(5)])
+        if sums[_IMAGES].any() or (sums[0] != sums[0, 0]).any():
+            sums = sums.sum(axis=1, keepdims=True)
+        count, absolute, squared, y, y2 = sums[:_IMAGES]
         spread = y2 - y**2 / count
         varies = spread > _ROUNDING * y2
         # as in scikit-learn, a constant target has 1 if it is met exactly, and else 0
@@ -205,10 +267,15 @@ class Tally:
         (size,) = max(classes, key=classes.__getitem__)
         every = range(size)
         if pairs:
-            confusion = np.array([[pairs.get((true, said), 0) for said in every] for true in every], int)
-            right = confusion.diagonal()
-            samples = confusion.sum(axis=1)
-            predicted = confusion.sum(axis=0)
+            known = [(*key, count) for key, count in pairs.items() if key[0] in every and key[1] in every]
+            labels, answers, counts = np.array(known, int).reshape(-1, 3).T
+            right = np.bincount(labels, counts * (labels == answers), size).astype(int)
+            totals = samples = np.bincount(labels, counts, size).astype(int)
+            predicted = np.bincount(answers, counts, size).astype(int)
+            confusion = np.zeros((size, 0), int)
+            if "confusion" in self._names:  # for a vocabulary, it would take gigabytes
+                confusion = np.zeros((size, size), int)
+                confusion[labels, answers] = counts
         else:
             confusion = np.array(
                 [[[hits[at, true, said] for said in (0, 1)] for true in (0, 1)] for at in every], int
@@ -216,7 +283,7 @@ class Tally:
             right = confusion[:, 1, 1]
             samples = confusion[:, 1].sum(1)
             predicted = confusion[..., 1].sum(1)
-        totals = confusion.sum(axis=-1)
+            totals = confusion.sum(axis=-1)
         if self.__is_of_clients and ((totals > 0) & (totals < floors().least_total)).any():
             record_effect(CaveatKind.SMALL_TOTALS_HIDDEN)
             if samples.all():
@@ -256,6 +323,13 @@ class Tally:
         return areas
 
 
+def _error_sums(predicted: Array, y: Array) -> Array:
+    """Return the table "sums" for predictions and targets with a row for each sample."""
+    y = y.astype(float)
+    error = predicted - y
+    return np.asarray(np.sum([np.ones_like(y), abs(error), error**2, y, y**2, np.zeros_like(y)], axis=1))
+
+
 def _is_valid_table(item: tuple[Any, Any]) -> bool:
     """Return True if a pair of a name and an array, from a client's tally, has well-formed counts."""
     name, rows = item
@@ -263,7 +337,9 @@ def _is_valid_table(item: tuple[Any, Any]) -> bool:
         return False
     if rows.dtype != np.float64 or not np.isfinite(rows).all():
         return False
-    counts = name == "sums" or ((rows[:, -1] >= 0) & (rows[:, -1] < 2**40)).all()
+    if name == "sums":  # each column has a row, so a small message cannot claim a large table
+        return bool(((rows[:, :2] >= 0) & (rows[:, :2] < (_IMAGES + 1, len(rows)))).all())
+    counts = ((rows[:, -1] >= 0) & (rows[:, -1] < 2**40)).all()
     return bool(counts and ((rows[:, 0] >= (name == "classes")) & (rows[:, 0] < _MOST_CLASSES)).all())
 
 

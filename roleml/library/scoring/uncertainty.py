@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 import math
-from collections.abc import Collection, Iterator, Mapping
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any
 
 import numpy as np
 
 from roleml.library.data.counting import count_samples
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches, Share
-from roleml.library.models.arrays import are_distributions, as_array, one_hot_axis_of
-from roleml.library.models.bases import Scoring
 from roleml.library.scoring.intervals import (
     SQUARED_ERROR,
     Evidence,
@@ -22,47 +18,31 @@ from roleml.library.scoring.intervals import (
     effective_size,
     spread_terms,
 )
-from roleml.library.scoring.tally import OF_NUMBERS, Array, Tally
+from roleml.library.scoring.predictions import Predictions, RowPredictions, predictions_of, values_by_sample
+from roleml.library.scoring.tally import OF_NUMBERS, Array
 from roleml.shared.intervals import ENDS, SHARES, of_share
-
-logger = logging.getLogger("roleml.rounds")
 
 #: the number of folds that the jackknife leaves out in turn
 _FOLDS = 20
 #: the number of groups from which their samples tell how alike they are
 _LEAST_GROUPS = 10
-#: the limit for the predicted numbers that are kept in memory
-_MOST_NUMBERS = 20_000_000
 #: the relative difference of two means of the same losses, one of which may have 32 bits
 _ROUNDING = 1e-3
 
 
-class Predictions(NamedTuple):
-    """A model's outputs and the labels, with a row for each sample."""
-
-    scores: Array
-    labels: Array
-    #: True if a row of several labels stands for one class
-    is_one_hot: bool
-    #: the label that the model's loss ignores
-    ignored: int | None
-
-    def tally(self, names: Collection[str], rows: Array | slice) -> dict[str, Any]:
-        """Return the named scores of a `Tally` for some of the samples."""
-        axis = 1 if self.is_one_hot else None
-        model = SimpleNamespace(scores=lambda given: given, ignore_index=self.ignored, one_hot_axis=axis)
-        labels = self.labels.ravel() if self.labels.shape[1] == 1 else self.labels
-        return Tally(names).count(model, [(self.scores[rows], labels[rows])]).scores()
-
-
 def intervals_of(
-    model: Any, data: Any, metrics: Mapping[str, Any], scores: Collection[str]
+    model: Any,
+    data: Any,
+    metrics: Mapping[str, Any],
+    scores: Collection[str],
+    predict: Callable[[Any], Predictions | None] | None = None,
 ) -> dict[str, float]:
     """Return the ends of the intervals of `metrics`, such as `loss.ci_low`, as far as they can be known.
 
     `scores` names the metrics that a `Tally` has counted. Any other metric but the accuracy gets an interval
     if it equals the mean of a usual loss over the model's predictions. If the data have groups, whole
-    groups take the place of samples, and the accuracy needs the predictions too.
+    groups take the place of samples, and the accuracy needs the predictions too. `predict` returns the
+    predictions for `data`, if a test has kept them.
     """
     if isinstance(data, Iterator):  # the test has used it up
         return {}
@@ -70,15 +50,14 @@ def intervals_of(
         name: each for name, each in metrics.items() if isinstance(each, float) and math.isfinite(each)
     }
     is_grouped = has_groups(data)
+    predictions = None
     if is_grouped or numbers.keys() - {"accuracy"}:
-        predictions = predictions_of(model, data)
-    else:
-        predictions = None
+        predictions = predict(data) if predict else predictions_of(model, data, scores)
     if predictions is None:
         if is_grouped:
             return {}
         return interval_of_accuracy(metrics, count_samples(data) or 0)
-    samples = len(predictions.labels)
+    samples = predictions.samples
     if is_grouped:
         groups = _groups_in_order(data)
     else:
@@ -100,20 +79,11 @@ def spreads_of(
 
     `groups` has the number of each sample's group, from 0.
     """
-    by_sample = {}
-    with np.errstate(all="ignore"):
-        for losses in _candidate_losses(predictions.scores, predictions.labels):
-            for name in metrics.keys() - {"accuracy", *scores}:
-                if math.isclose(metrics[name], losses.mean(), rel_tol=_ROUNDING):
-                    by_sample[name] = losses
-        for hits in _candidate_hits(predictions) if "accuracy" in metrics else ():
-            if math.isclose(metrics["accuracy"], hits.mean(), rel_tol=_ROUNDING):
-                by_sample["accuracy"] = hits
-        if not set(scores).isdisjoint(OF_NUMBERS):
-            errors = abs(predictions.scores - predictions.labels)
-            by_sample["mae"] = errors.mean(axis=1)
-            roots = np.sqrt((errors**2).mean(axis=0))  # the score `rmse` is their mean
-            by_sample[SQUARED_ERROR] = roots.mean() * (errors**2 / np.where(roots, roots, 1)).mean(axis=1)
+    own_metrics = {name: value for name, value in metrics.items() if name not in scores}
+    by_sample = values_by_sample(predictions, own_metrics, _ROUNDING)
+    if not set(scores).isdisjoint(OF_NUMBERS):
+        with np.errstate(all="ignore"):
+            by_sample["mae"], by_sample[SQUARED_ERROR] = predictions.mean_errors()
     return {name: _spread_over_groups(values, groups) for name, values in by_sample.items()}
 
 
@@ -152,70 +122,6 @@ def interval_of_accuracy(
     return {}
 
 
-def predictions_of(model: Any, data: Any) -> Predictions | None:
-    """Run the model, and return its outputs and the labels with a row for each sample, if possible."""
-    if not isinstance(model, Scoring):
-        return None
-    scores = []
-    labels = []
-    size = 0
-    try:
-        for x, y in data:
-            if len(y):
-                scores.append(as_array(model.scores(x)).astype(float).reshape(len(y), -1))
-                labels.append(as_array(y).astype(float).reshape(len(y), -1))
-                size += scores[-1].size
-                if size > _MOST_NUMBERS or labels[-1].shape[1] not in (1, scores[-1].shape[1]):
-                    return None
-        found = np.concatenate(scores), np.concatenate(labels)
-    except (TypeError, ValueError, LookupError, AttributeError, RuntimeError) as error:
-        logger.info("the loss has no confidence interval, as the batches are not plain (x, y): %s", error)
-        return None
-    has_row_for_each = count_samples(data) in (None, len(found[1]))  # else time may be the first dimension
-    if len(found[1]) > 1 and has_row_for_each:
-        is_one_hot = one_hot_axis_of(model, found[0]) is not None and are_distributions(found[1])
-        return Predictions(*found, is_one_hot, getattr(model, "ignore_index", None))
-    return None
-
-
-def _candidate_losses(scores: Array, labels: Array) -> Iterator[Array]:
-    """Yield the values of each usual loss for each sample."""
-    if scores.shape == labels.shape:
-        errors = abs(scores - labels)
-        huber = np.where(errors < 1, errors**2 / 2, errors - 0.5)
-        yield from (each.mean(axis=1) for each in (errors**2, errors, huber))
-        if are_distributions(labels):  # one-hot or soft
-            yield -(labels * np.log(scores.clip(1e-300))).sum(axis=1)
-        right = np.where(labels > 0.5, scores, 1 - scores)
-    elif np.isin(labels, np.arange(scores.shape[1])).all():
-        right = np.take_along_axis(scores, labels.astype(int), axis=1)
-    else:
-        return
-    for least in (1e-300, np.finfo(float).eps, 1e-15):  # models differ in how they avoid the logarithm of 0
-        entropies = -np.log(right.clip(least))
-        yield from (entropies.mean(axis=1), entropies.sum(axis=1))
-
-
-def _candidate_hits(predictions: Predictions) -> Iterator[Array]:
-    """Yield for each usual meaning of an accuracy how right the prediction of each sample is, from 0 to 1."""
-    true, predicted = _class_indicators(predictions)
-    yield (true == predicted).all(axis=1).astype(float)
-    yield (true == predicted).mean(axis=1)
-
-
-def _class_indicators(predictions: Predictions) -> tuple[Array, Array]:
-    """Return the true and the predicted classes, as a column of booleans for each class."""
-    scores = predictions.scores
-    labels = predictions.labels
-    classes = np.arange(scores.shape[1])
-    most_likely = scores.argmax(axis=1)[:, None] == classes
-    if scores.shape != labels.shape:
-        return labels == classes, most_likely
-    if predictions.is_one_hot:
-        return labels.argmax(axis=1)[:, None] == classes, most_likely
-    return labels > 0.5, scores > 0.5
-
-
 def _spread_over_groups(values: Array, groups: Array) -> Array:
     """Return the `spread_terms` of the samples' values, whose groups are independent of each other."""
     sizes = np.bincount(groups)
@@ -242,10 +148,10 @@ def _evidence_in(
         evidence.errors[name] = StandardError.of_terms(terms, len(groups))
     with np.errstate(all="ignore"):
         if not set(scores).isdisjoint(SHARES):
-            if evidence.units < evidence.samples:
+            if evidence.units < evidence.samples and isinstance(predictions, RowPredictions):
                 evidence.sizes = _class_sizes_with_groups(predictions, groups)
-            else:
-                evidence.add_confusion(predictions.tally(["confusion"], slice(None))["confusion"])
+            elif counts := predictions.tally(["confusion"], slice(None)):
+                evidence.add_confusion(counts["confusion"])
         others = [name for name in scores if name not in (*evidence.errors, "rmse")]
         if others:
             evidence.errors |= _jackknife_errors(others, predictions, groups)
@@ -262,9 +168,9 @@ def _jackknife_errors(names: list[str], predictions: Predictions, groups: Array)
     return {name: StandardError(math.sqrt(variance), folds - 1) for name, variance in variances.items()}
 
 
-def _class_sizes_with_groups(predictions: Predictions, groups: Array) -> dict[str, float]:
+def _class_sizes_with_groups(predictions: RowPredictions, groups: Array) -> dict[str, float]:
     """Return `Evidence.sizes` for samples in groups, whose predictions show how alike they are."""
-    true, predicted = _class_indicators(predictions)
+    true, predicted = predictions.class_indicators()
     scores = predictions.scores
     if scores.shape[1] == 2 and (predictions.labels.shape[1] == 1 or predictions.is_one_hot):
         # only the second class counts

@@ -12,6 +12,7 @@ from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
 from roleml.library.data.counting import Passes, count_samples
 from roleml.library.models.bases import Testable
+from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
 from roleml.library.trainers.current_client import as_client
@@ -27,8 +28,8 @@ class LocalTester:
         self._loader = loader
         self._passes = Passes()
 
-    def test(self, data: Element[Any]) -> tuple[dict[str, Any], int]:
-        """Return the model's metrics on a dataset, and the number of samples (1 if it is unknown).
+    def test(self, data: Element[Any], scores: Sequence[str] = ()) -> tuple[dict[str, Any], int, Tally]:
+        """Return the model's metrics on a dataset, its samples (1 if unknown), and the tally of `scores`.
 
         Raises:
             TypeError: the dataset is not implemented, or the model cannot be tested.
@@ -39,11 +40,12 @@ class LocalTester:
         model = self._get_model()
         if not isinstance(model, Testable):
             raise TypeError(f"role {name!r} cannot test: {type(model).__qualname__} has no method 'test'")
+        test = ScoredTest(model, scores)
         with self._passes.over(data()) as dataset, as_client(self._role, dataset):
-            metrics = model.test(dataset)
+            metrics = test.run(dataset)
         if self._passes.samples is None:
-            return metrics, 1
-        return metrics, self._passes.samples
+            return metrics, 1, test.tally
+        return metrics, self._passes.samples, test.tally
 
     @contextmanager
     def loaded(self, update: Any, personal: Any) -> Iterator[None]:
@@ -85,9 +87,9 @@ class LocalTester:
         with loaded_model:
             if data.implemented and count_samples(data()) == 0:
                 return answer, None
-            metrics, samples = self.test(data)
+            metrics, samples, tally = self.test(data, scores)
             if scores:
-                answer["tally"] = Tally(scores).count(self._get_model(), data()).to_message()
+                answer["tally"] = tally.to_message()
             if part == "test" and has_groups(data()):
                 answer["has_groups"] = True
         if samples:

@@ -211,6 +211,10 @@ class MeanLoss:
             self._sum += loss if is_summed else loss * weight
             self._weight += weight
 
+    def sums(self) -> tuple[float, float]:
+        """Return the weighted sum of the losses, and the sum of the weights."""
+        return self._sum, self._weight
+
     def metrics(self) -> dict[str, float]:
         """Return the mean as `loss`, or `{}` without samples."""
         losses = read_numbers([loss for loss, _ in self._unread])

@@ -6,16 +6,23 @@ Batches are tensors or NumPy arrays, so the datasets of this library work withou
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, ClassVar
 
 import torch
 
+from roleml.library.models.observed import Observe
 from roleml.library.models.torch.apply_gradients import default_xy_apply_gradients
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.compute_gradients import (
     default_xy_compute_gradients,
 )
-from roleml.library.models.torch.test import default_xy_scores, default_xy_test
+from roleml.library.models.torch.test import (
+    default_xy_scores,
+    default_xy_test,
+    scores_of_outputs,
+    xy_metric_sums,
+)
 from roleml.library.models.torch.train import default_xy_train
 
 Batch = tuple[torch.Tensor, torch.Tensor]
@@ -30,6 +37,11 @@ class SimpleTorchXYTestableModel(SimpleTorchModel):
     def test(self, data: Iterable[Batch]) -> dict[str, float]:
         """Evaluate on batches `(x, y)`. Return the mean `loss`, and the `accuracy` of a classifier."""
         return default_xy_test(self.module, self.criterion, data, self.device)
+
+    def observed_test(self, data: Iterable[Batch], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
+        to_scores = partial(scores_of_outputs, self.criterion)
+        return xy_metric_sums(self.module, self.criterion, data, self.device, observe, to_scores).means()
 
     def scores(self, x: Any) -> torch.Tensor:
         """Return the class probabilities for a batch, or the predicted values of a regression."""

@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -21,6 +22,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import MeanLoss
@@ -179,12 +181,18 @@ class PretrainedModel(SimpleTorchModel):
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Return the mean `loss`, with the `accuracy` of classes or the `perplexity` of a language model."""
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         self.module.eval()
         total = 0.0
         correct = 0
         count = 0
         with torch.no_grad():
             for outputs, labels in self._outputs(data):
+                if observe is not None and self._task != "text":  # its rows would be tokens
+                    observe(ObservedBatch(labels, partial(self.__scores_of_logits, outputs)))
                 total += self.criterion(outputs, labels).item() * len(labels)
                 count += len(labels)
                 if self._task == "classification":
@@ -202,7 +210,10 @@ class PretrainedModel(SimpleTorchModel):
     def scores(self, samples: Any) -> Any:
         """Return the probabilities of the classes, or the predicted numbers."""
         with torch.no_grad():
-            outputs = self.module.eval()(**self._inputs(samples)).logits.float().cpu()
+            return self.__scores_of_logits(self.module.eval()(**self._inputs(samples)).logits)
+
+    def __scores_of_logits(self, logits: torch.Tensor) -> Any:
+        outputs = logits.float().cpu()
         if self._task == "regression":
             return outputs.numpy()
         if self._task == "multilabel":

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 import torch
@@ -10,6 +11,7 @@ from torch import nn
 
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.data_errors import explain_errors
+from roleml.library.models.observed import MetricSums, Observe, ObservedBatch
 from roleml.library.models.torch.batches import (
     ELEMENTWISE_LOSSES,
     MeanLoss,
@@ -29,24 +31,51 @@ def default_xy_test(
 
     Without samples, return `{}`. The module is left in evaluation mode.
     """
+    return xy_metric_sums(
+        module, criterion, data, device, None, partial(scores_of_outputs, criterion)
+    ).means()
+
+
+def xy_metric_sums(
+    module: nn.Module,
+    criterion: nn.Module,
+    data: Iterable[tuple[torch.Tensor, torch.Tensor]],
+    device: torch.device | str,
+    observe: Observe | None,
+    to_scores: Callable[[Any], torch.Tensor],
+) -> MetricSums:
+    """Return the sums behind `default_xy_test`. For `observe`, `to_scores` converts the module's outputs."""
     module.eval()
-    mean = MeanLoss(criterion)
-    correct = 0
-    classified = 0
+    sums = MetricSums()
     with torch.no_grad(), explain_errors(data):
-        for x, y in data:
+        for x, labels in data:
             check_cancelled()
-            if not len(y):
+            if not len(labels):
                 continue
-            x, y = as_batch(module, criterion, x, y, device)
+            x, y = as_batch(module, criterion, x, labels, device)
             outputs = module(x)
-            mean.add(criterion(outputs, labels_for_loss(criterion, outputs, y)).item(), y)
-            batch_correct, batch_classified = count_correct(criterion, outputs, y)
-            correct += batch_correct
-            classified += batch_classified
-    if classified:
-        return {"accuracy": correct / classified, **mean.metrics()}
-    return mean.metrics()
+            if observe is not None:  # first, since a loss may change its arguments
+                sums_of_rows = partial(_sums_of_rows, criterion, outputs, y)
+                observe(ObservedBatch(labels, partial(to_scores, outputs), sums_of_rows))
+            sums.add(_sums_of_batch(criterion, outputs, y))
+    return sums
+
+
+def _sums_of_batch(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> MetricSums:
+    mean = MeanLoss(criterion)
+    mean.add(criterion(outputs, labels_for_loss(criterion, outputs, y)).item(), y)
+    return MetricSums(accuracy=count_correct(criterion, outputs, y), loss=mean.sums())
+
+
+def _sums_of_rows(criterion: nn.Module, outputs: Any, y: torch.Tensor, rows: list[int]) -> MetricSums:
+    return _sums_of_batch(criterion, rows_of(outputs, rows, len(y)), y[rows])
+
+
+def rows_of(values: Any, rows: list[int], size: int) -> torch.Tensor:
+    """Return a copy of some rows. Raises ValueError unless `values` is a tensor with `size` rows."""
+    if not isinstance(values, torch.Tensor) or len(values) != size:
+        raise ValueError("a batch has values without a row for each sample")
+    return values[rows]
 
 
 def default_xy_scores(
@@ -59,7 +88,12 @@ def default_xy_scores(
     """
     module.eval()
     with torch.no_grad():
-        outputs: torch.Tensor = module(as_batch(module, criterion, x, [0], device)[0]).cpu().double()
+        return scores_of_outputs(criterion, module(as_batch(module, criterion, x, [0], device)[0]))
+
+
+def scores_of_outputs(criterion: nn.Module, outputs: torch.Tensor) -> torch.Tensor:
+    """Convert a module's outputs to the result of `default_xy_scores`."""
+    outputs = outputs.cpu().double()
     if isinstance(criterion, nn.BCEWithLogitsLoss | nn.MultiLabelSoftMarginLoss):
         return outputs.sigmoid()
     if isinstance(criterion, nn.PoissonNLLLoss) and criterion.log_input:

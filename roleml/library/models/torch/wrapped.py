@@ -9,7 +9,7 @@ from functools import partial
 from itertools import chain
 from pickle import PicklingError
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import nn
@@ -21,6 +21,7 @@ from roleml.library.models.arrays import as_metrics
 from roleml.library.models.fields import IGNORED, Inputs, NamedPair, RawBatch
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras_copies import with_first_names
+from roleml.library.models.observed import MetricSums, Observe, ObservedBatch
 from roleml.library.models.optimizers import takes_named_parameters
 from roleml.library.models.torch.batches import CLASS_LOSSES, MeanLoss, as_batch
 from roleml.library.models.torch.calls import (
@@ -42,6 +43,7 @@ from roleml.library.models.torch.losses import (
     resolve_option,
 )
 from roleml.library.models.torch.step_options import StepOptions
+from roleml.library.models.torch.test import rows_of, scores_of_outputs, xy_metric_sums
 from roleml.library.models.torch.train import default_xy_train
 from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
@@ -64,6 +66,15 @@ _LIMITED = ("Sigmoid", "Softmax", "Tanh", "Hardtanh", "Relu", "Softplus", "Exp",
 OPTIMIZERS = {"sgd": torch.optim.SGD, "adam": torch.optim.Adam, "adamw": torch.optim.AdamW}
 #: The learning rate of SGD. Its own default of 0.001 hardly changes a model in a few rounds.
 SGD_LR = 0.05
+
+
+class _Forward(NamedTuple):
+    """A batch after the module has run on it."""
+
+    outputs: Any
+    loss_input: Any
+    targets: dict[Any, Any]
+    size: int
 
 
 class ModuleModel(SimpleTorchXYModel):
@@ -277,10 +288,12 @@ class ModuleModel(SimpleTorchXYModel):
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Evaluate on batches, with the user's `evaluate` function or a built-in loop. Return the metrics."""
+        return self.observed_test(data, None)
+
+    def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
+        """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         if self._evaluate is None:
-            if self.__found.get("unusual"):
-                return self.__test_on_any_batches(data)
-            return super().test(data)
+            return self._metric_sums(data, observe).means()
         if isinstance(data, Sized) and not len(data):
             return {}
         with torch.no_grad():
@@ -299,9 +312,13 @@ class ModuleModel(SimpleTorchXYModel):
 
     def scores(self, x: Any) -> torch.Tensor:
         """Return the probabilities of the classes, or the predicted numbers, as the task needs."""
-        if isinstance(self.criterion, nn.PoissonNLLLoss) and not isinstance(x, Inputs):
-            return super().scores(x)
-        prediction = prediction_in(self.outputs(x))
+        return self.__scores_of_outputs(self.outputs(x), is_raw=isinstance(x, Inputs))
+
+    def __scores_of_outputs(self, outputs: Any, *, is_raw: bool = False) -> torch.Tensor:
+        """Convert the module's outputs for a plain or raw batch to the result of `scores`."""
+        if isinstance(self.criterion, nn.PoissonNLLLoss) and not is_raw:
+            return scores_of_outputs(self.criterion, outputs)
+        prediction = prediction_in(outputs)
         if prediction is None or not (self.has_scores or self._task in ("regression", "custom")):
             raise TypeError("the model's outputs are neither classes nor numbers to predict; use 'predict'")
         return self.__to_scores(prediction)
@@ -355,8 +372,8 @@ class ModuleModel(SimpleTorchXYModel):
             return x
         return as_batch(self.module, self.criterion, x, [0], self.device)[0]
 
-    def __forward(self, batch: Any, mean: MeanLoss) -> tuple[Any, Any, Any]:
-        """Run one batch forward, and add its loss to the running `mean`. Return `(outputs, loss, labels)`."""
+    def __forward(self, batch: Any) -> _Forward:
+        """Run the module on a batch of any structure."""
         check_cancelled()
         x, targets, size = unpack_batch(batch, self.module, self.criterion, self.device)
         outputs = call_module(self.module, x, self.device)
@@ -364,6 +381,11 @@ class ModuleModel(SimpleTorchXYModel):
             loss_input = outputs.logits
         else:
             loss_input = outputs
+        return _Forward(outputs, loss_input, targets, size)
+
+    def __loss(self, forward: _Forward, mean: MeanLoss) -> Any:
+        """Return the loss of a batch, and add it to the running `mean`."""
+        _, loss_input, targets, size = forward
         loss = call_loss(
             self.criterion, loss_input, targets, classes_last=self.__found["match"] == "classes-last"
         )
@@ -372,7 +394,7 @@ class ModuleModel(SimpleTorchXYModel):
             mean.add(loss, y.flatten().long())
         else:
             mean.add(loss, torch.empty(size))  # only the number of samples counts
-        return outputs, loss, y
+        return loss
 
     def __train_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
         """Make one optimiser step per batch, also for dicts or several targets. Return the mean `loss`."""
@@ -383,37 +405,49 @@ class ModuleModel(SimpleTorchXYModel):
         ) as steps:
             for batch in data:
                 with steps.forward_pass():
-                    loss = self.__forward(batch, mean)[1]
+                    loss = self.__loss(self.__forward(batch), mean)
                 steps.descend(loss)
                 del loss  # with its graph, before the next one is built
         return mean.metrics()
 
-    def __test_on_any_batches(self, data: Iterable[Any]) -> dict[str, float]:
-        """Evaluate on batches of any structure. Return the mean `loss`, and a classifier's `accuracy`."""
+    def _metric_sums(self, data: Iterable[Any], observe: Observe | None) -> MetricSums:
+        """Evaluate on batches with the built-in loop. Return the sums of `loss`, and of any `accuracy`."""
+        if not self.__found.get("unusual"):
+            to_scores = self.__scores_of_outputs
+            return xy_metric_sums(self.module, self.criterion, data, self.device, observe, to_scores)
         self.module.eval()
-        mean = MeanLoss(self.criterion)
-        correct = 0
-        counted = 0
-        with torch.no_grad(), computing_loss(self.module) if self.__found.get("trains") else nullcontext():
+        sums = MetricSums()
+        returns_losses = self.__found.get("trains")
+        with torch.no_grad(), computing_loss(self.module) if returns_losses else nullcontext():
             for batch in data:
-                outputs, _, y = self.__forward(batch, mean)
-                if not self.__found["accuracy"]:
-                    continue
-                prediction = prediction_in(outputs)
-                if prediction is None:
-                    continue
-                probabilities = self.__to_scores(prediction)
-                y = y.cpu().flatten()
-                if probabilities.numel() == len(y):
-                    predicted = probabilities > 0.5
-                else:
-                    predicted = probabilities.argmax(dim=1)
-                is_class = (y != IGNORED) & (y != self.ignore_index)
-                correct += int(((predicted.flatten() == y) & is_class).sum())
-                counted += int(is_class.sum())
-        if counted:
-            return {"accuracy": correct / counted, **mean.metrics()}
-        return mean.metrics()
+                forward = self.__forward(batch)
+                if observe is not None and not returns_losses:
+                    is_raw = isinstance(batch, RawBatch)
+                    scores = partial(self.__scores_of_outputs, forward.outputs, is_raw=is_raw)
+                    observe(ObservedBatch(batch[1], scores, partial(self.__sums_of_rows, forward)))
+                sums.add(self.__sums_of_batch(forward))
+        return sums
+
+    def __sums_of_batch(self, forward: _Forward) -> MetricSums:
+        mean = MeanLoss(self.criterion)
+        self.__loss(forward, mean)
+        prediction = prediction_in(forward.outputs)
+        if not self.__found["accuracy"] or prediction is None:
+            return MetricSums(loss=mean.sums())
+        probabilities = self.__to_scores(prediction)
+        y = next(iter(forward.targets.values())).cpu().flatten()
+        if probabilities.numel() == len(y):
+            predicted = probabilities > 0.5
+        else:
+            predicted = probabilities.max(dim=1).indices  # for masks, `argmax` is many times slower
+        is_class = (y != IGNORED) & (y != self.ignore_index)
+        correct = int(((predicted.flatten() == y) & is_class).sum())
+        return MetricSums(accuracy=(correct, int(is_class.sum())), loss=mean.sums())
+
+    def __sums_of_rows(self, forward: _Forward, rows: list[int]) -> MetricSums:
+        outputs = rows_of(forward.loss_input, rows, forward.size)
+        targets = {key: rows_of(value, rows, forward.size) for key, value in forward.targets.items()}
+        return self.__sums_of_batch(_Forward(outputs, outputs, targets, len(rows)))
 
     @property
     def scales_target(self) -> bool:

@@ -1,0 +1,72 @@
+"""One pass over some batches, which gives a model's own metrics, further scores, and their intervals."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+from roleml.library.compat import declared
+from roleml.library.models.observed import Observe, ObservedBatch, is_read_on_demand
+from roleml.library.scoring.predictions import PredictionCollector, Predictions, predictions_of
+from roleml.library.scoring.tally import Tally, require_scores
+
+
+class ScoredTest:
+    """A test of a model that also counts `scores`, and with `for_intervals` keeps its predictions.
+
+    A model that cannot show its batches needs one more pass for all that: see `library.models.observed`.
+    The `observers` see the batches of whichever pass counts the scores.
+    """
+
+    def __init__(
+        self,
+        model: Any,
+        scores: Collection[str] = (),
+        *,
+        for_intervals: bool = False,
+        observers: Sequence[Observe] = (),
+    ) -> None:
+        self.tally = Tally(scores)
+        self._model = model
+        self._has_scores = bool(scores)
+        self._collector = PredictionCollector(model, scores)
+        self._scores = scores
+        self._observers = list(observers)
+        self._has_observed = False
+        if scores:
+            require_scores(model)
+            self._observers.insert(0, self._count)
+        if for_intervals:
+            self._observers.append(self._collector.add)
+
+    def run(self, data: Any) -> dict[str, Any]:
+        """Test the model on batches, and return its own metrics. Call this once."""
+        observed_test = declared(self._model, "observed_test") if self._observers else None
+        metrics: dict[str, Any]
+        if observed_test is None:
+            metrics = self._model.test(data)
+        else:
+            metrics = observed_test(data, self._observe)
+        if self._has_scores and not self._has_observed:
+            for x, y in data:
+                self._observe(ObservedBatch(y, partial(self._model.scores, x)))
+        return metrics
+
+    def predictions(self, data: Any) -> Predictions | None:
+        """Return the predictions for the `data` of `run`, or None if they have no row for each sample."""
+        if self._has_observed:
+            return self._collector.result(data)
+        if isinstance(data, Iterator):  # the test has used it up
+            return None
+        # a user's `evaluate` may work in windows, because a whole scan is too large for the model
+        return predictions_of(self._model, data, self._scores, of_images=not is_read_on_demand(data))
+
+    def _observe(self, batch: ObservedBatch) -> None:
+        self._has_observed = True
+        for observe in self._observers:
+            observe(batch)
+
+    def _count(self, batch: ObservedBatch) -> None:
+        if len(batch.labels):
+            self.tally.count_batch(self._model, batch.scores(), batch.labels)
