@@ -296,6 +296,7 @@ RENAMED: dict[str, str] = {
     "roleml.library.short_form.models.constructed": "roleml.library.models.elements.with_restoring",
     "roleml.library.short_form.models.is_a": "roleml.library.models.elements.is_instance_by_name",
     "roleml.library.short_form.models.made": "roleml.library.models.elements.build_model",
+    "roleml.library.short_form.models.model_of": "roleml.experiments.short_form.compat.model_of",
     "roleml.library.short_form.saved.described": "roleml.experiments.short_form.compat.described",
     "roleml.library.short_form.saved.fingerprint_of": "roleml.experiments.short_form.compat.fingerprint_of",
     "roleml.library.short_form.tables.table_roles": "roleml.experiments.short_form.compat.table_roles",

@@ -65,7 +65,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
     from roleml.federated.loading import load
-    from roleml.library.prediction.saved import MissingCodeError
+    from roleml.library.frameworks.stored_code import MissingCodeError
     from roleml.runs.finding import LAST, find_folder
     from roleml.shared.named import UNSAVED
 

@@ -59,7 +59,7 @@ from roleml.runs.settings import settings as settings_in
 from roleml.shared.importing import importing_from
 
 if TYPE_CHECKING:
-    from roleml.experiments.short_form.expansion import Compiled
+    from roleml.experiments.short_form.compiler import Compiled
     from roleml.shared.yaml_files import Marks
 from roleml.experiments.short_form.options import with_part
 
@@ -160,11 +160,13 @@ class Experiment:
 
     def _expand(self) -> Mapping[str, Any]:
         """Generate the full configuration from the `federated` or `statistics` section, reading the data."""
-        from roleml.experiments.short_form.expansion import compile_plan, planning  # needs NumPy
+        from roleml.experiments.short_form.compiler import compile_run
+        from roleml.experiments.short_form.expansion import planning  # needs NumPy
+        from roleml.experiments.short_form.look import decide
 
         assert self.short is not None
         with planning(self.short, self.path.parent, self.marks, decisions=self.decisions()) as plan:
-            expanded = self.expanded_to(compile_plan(plan, self.short))
+            expanded = self.expanded_to(compile_run(plan, decide(plan, self.short), self.short))
         _check_structure(expanded.config, self.marks)
         vars(self)["_description"] = expanded.description
         return expanded.config

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import warn_once
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.options import form_of
 from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced
@@ -64,51 +65,63 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     Raises:
         ConfigError: options do not fit each other, the data or the model.
     """
-    # a complete configuration needs no NumPy
-    from roleml.experiments.checks.trial import label_warnings, loss_warnings, try_model
+    from roleml.experiments.short_form.compiler import compile_run  # needs NumPy
+    from roleml.experiments.short_form.expansion import planning
+    from roleml.experiments.short_form.look import decide
+
+    experiment, short, earlier = _options_and_earlier_decisions(experiment, output)
+    with planning(short, experiment.path.parent, experiment.marks, decisions=earlier) as plan:
+        if not experiment.is_expanded:
+            decisions = decide(plan, short)
+            experiment = experiment.expanded_to(compile_run(plan, decisions, short))
+        return _check_run(experiment, plan, output)
+
+
+def _options_and_earlier_decisions(
+    experiment: Experiment, output: Path | None
+) -> tuple[Experiment, Mapping[str, Any], Decisions | None]:
+    """Return the experiment, its short form with the run's seed, and the decisions that are made already."""
+    short = experiment.short
+    assert short is not None
+    name = form_of(short).name
+    earlier = experiment.decisions(output)
+    if earlier is not None:
+        experiment = experiment.with_decisions(earlier)
+    if experiment.seed != (short[name].get("seed") or 0):  # it divides the data, and leaves the roles
+        experiment = experiment.with_config(experiment.config)  # compiles it with the written seed
+        short = {**short, name: {**short[name], "seed": experiment.seed}}
+    if earlier is None and experiment.is_expanded:
+        earlier = Decisions(assumed=experiment.description.assumed)
+    return experiment, short, earlier
+
+
+def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Validated:
+    """Check the roles and the model of a compiled experiment, and collect the warnings."""
+    from roleml.experiments.checks.trial import model_warnings, try_model  # needs NumPy
     from roleml.experiments.short_form.batch_fields import drop_last_warnings
-    from roleml.experiments.short_form.expansion import compile_plan, planning
-    from roleml.experiments.short_form.frameworks import framework_warnings
-    from roleml.experiments.short_form.input_scaling import double_scaling_warnings, standardised_columns
     from roleml.experiments.short_form.stack import check_stack
     from roleml.experiments.short_form.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
     from roleml.library.algorithms import make_algorithm
 
-    assert experiment.short is not None
     short = experiment.short
-    name = form_of(experiment.short).name
-    decisions = experiment.decisions(output)
-    if decisions is not None:
-        experiment = experiment.with_decisions(decisions)
-    if experiment.seed != (short[name].get("seed") or 0):  # it divides the data, and leaves the roles
-        experiment = experiment.with_config(experiment.config)  # compiles it with the written seed
-        short = {**short, name: {**short[name], "seed": experiment.seed}}
-    with planning(short, experiment.path.parent, experiment.marks, decisions=decisions) as plan:
-        if not experiment.is_expanded:
-            experiment = experiment.expanded_to(compile_plan(plan, short))
-        check_warnings = _check_roles(experiment, experiment.short)
-        model = None
-        partial = False
-        warnings = [*plan.warnings, *omitted_reader_warnings(plan.given, plan.folder)]
-        description = replace(experiment.description, changes_test=plan.changes_test)
-        if not uses_columns(short) and not plan.options.test_only:
-            sample = None
-            if not short.get("roles"):
-                sample = plan.data
-                warnings += drop_last_warnings(plan)
-            model = try_model(plan, description, sample, output)
-            if not short.get("roles"):  # else the clients may have other models
-                check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
-            partial = make_algorithm(description.method.algorithm).partial is True
-            warnings = [*warnings, *label_warnings(plan, description, model)]
-            warnings += loss_warnings(plan, description, model)
-            warnings += framework_warnings(plan, model, sample)
-            if sample is not None:
-                warnings += double_scaling_warnings(
-                    standardised_columns(sample.schema, sample.options.normalize), model
-                )
-            description = replace(description, notes=_with_data_notes(description.notes, sample, model))
+    assert short is not None
+    check_warnings = _check_roles(experiment, experiment.short)
+    model = None
+    partial = False
+    warnings = [*plan.warnings, *omitted_reader_warnings(plan.given, plan.folder)]
+    description = replace(experiment.description, changes_test=plan.changes_test)
+    if not uses_columns(short) and not plan.options.test_only:
+        sample = None
+        if not short.get("roles"):
+            sample = plan.data
+            warnings += drop_last_warnings(plan)
+        model = try_model(plan, description, sample, output)
+        if not short.get("roles"):  # else the clients may have other models
+            check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
+        partial = make_algorithm(description.method.algorithm).partial is True
+        warnings += model_warnings(plan, description, model, sample)
+        description = replace(description, notes=_with_data_notes(description.notes, sample, model))
     experiment = experiment.as_validated(description).with_notes(("warning", text) for text in warnings)
     return Validated(experiment, plan, model, partial, check_warnings, warnings)
 
@@ -123,19 +136,15 @@ def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes
     return replace(notes, classes=data.schema.classes).with_lines(lines)
 
 
-def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experiment:
+def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None) -> Experiment:
     """Check the generated roles and the model of a run for real devices, and return it marked as valid.
 
-    It raises ConfigError for mistakes.
+    Call it within the `planning` of `plan`, which raises ConfigError for mistakes.
 
     The number of devices is not known yet, so an option is only refused if more devices would not help.
     `sample` has the submitter's data, if there are any.
     """
-    from roleml.experiments.checks.trial import try_model_on_cpu
-    from roleml.experiments.short_form.expansion import planning
-    from roleml.experiments.short_form.frameworks import framework_warnings
-    from roleml.experiments.short_form.input_scaling import double_scaling_warnings, standardised_columns
-    from roleml.library.data.schema import Schema
+    from roleml.experiments.checks.trial import model_warnings, try_model_on_cpu
 
     short = experiment.short
     description = experiment.description
@@ -153,15 +162,9 @@ def validate_for_devices(experiment: Experiment, sample: Data | None) -> Experim
         config = replaced(experiment.config, ("profiles", 0, "count"), device_count)
         _check_roles(experiment.with_config(config), short)
     if short is not None:
-        with planning(short, experiment.path.parent, experiment.marks, tries=False) as plan:
-            model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
-            warnings = list(framework_warnings(plan, model, sample))
-            reading = description.data or {}
-            if reading.get("schema"):
-                columns = standardised_columns(Schema.of(reading["schema"]), reading.get("normalize"))
-                warnings += double_scaling_warnings(columns, model)
-            for text in warnings:
-                logger.warning("%s", text)
+        model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
+        for text in model_warnings(plan, description, model, sample):
+            logger.warning("%s", text)
     _log_leaks(sample)
     return experiment.as_validated()
 

@@ -6,8 +6,8 @@ from roleml.federated.loading import load
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.training import attach, evaluate, statistics, train
 from roleml.library.algorithms import Algorithm
+from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import MissingCodeError
 from roleml.library.script_clients.loop import rounds
 from roleml.library.trainers.current_client import client
 from roleml.runs.statistics.result import Statistics

@@ -20,12 +20,9 @@ from roleml.core.actor import rng_state
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.description import ModelDescription
-from roleml.experiments.short_form.input_scaling import STANDARDISED, standardised_columns
-from roleml.experiments.short_form.methods import takes_optimizer
-from roleml.experiments.short_form.models import trial_findings
+from roleml.experiments.short_form.models import trial_of
 from roleml.experiments.short_form.schedules import describe_schedule
 from roleml.experiments.short_form.stack import suggested_stack
-from roleml.experiments.short_form.target_scaling import custom_training_option
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.architectures import make_architecture
@@ -33,10 +30,12 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
-from roleml.library.models.arrays import are_distributions, leaves
+from roleml.library.frameworks.input_scaling import STANDARDISED, standardised_columns
+from roleml.library.frameworks.remarks import guess_notes, target_scaling_notes
+from roleml.library.frameworks.trial import Trial
+from roleml.library.models.arrays import leaves
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
-from roleml.library.models.frameworks import KERAS, LIGHTNING
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
@@ -154,33 +153,10 @@ class Overview:
 
     def _target_scaling_notes(self) -> Iterator[Line]:
         """Yield a note on whether a regression's target is standardised, if the user left that to RoleML."""
-        options = self.plan.options
-        scales = getattr(self.model, "scales_target", None)
-        if scales is None or self.plan.schema.task != "regression" or options.scale_target is not None:
-            return
-        if self._model.element.get("class") in (LIGHTNING, KERAS):
-            if scales:
-                yield (
-                    "note",
-                    "the model learns standardised numbers, so the metrics of its training are in that unit, "
-                    "unlike its tests and predictions; else write 'scale_target: false'",
-                )
-            return
-        if self.plan.is_raw:
-            return
-        arguments = self._model.element.get("constructor_args", {})
-        if scales and self.plan.earlier is None:
-            yield (
-                "note",
-                "the model learns standardised numbers, and its outputs are converted back; if it is trained "
-                "already, or scales its own outputs, write 'scale_target: false'",
-            )
-        elif "scale" not in arguments and self.plan.earlier is None and not custom_training_option(self.plan):
-            yield (
-                "note",
-                "the model predicts the target already, or scales its own outputs, so RoleML does not scale "
-                "them; otherwise write 'scale_target: true'",
-            )
+        if self.plan.options.model is not None:
+            choice = self._model.choice
+            notes = target_scaling_notes(trial_of(self.plan), choice.framework, choice.arguments, self.model)
+            yield from (("note", text) for text in notes)
 
     def warn(self) -> None:
         """Log the validation's warnings. A quiet run calls this instead of printing the setup summary."""
@@ -208,14 +184,16 @@ class Overview:
         if options.script:
             yield options.script, "runs in a process for each client"
         if options.model:
-            yield _display_name(options.model), ", ".join(self._model_facts())
-            if plan.data is not None and standardised_columns(plan.schema, plan.data.options.normalize):
+            trial = trial_of(plan)
+            choice = self._model.choice
+            yield _display_name(options.model), ", ".join(self._model_facts(trial))
+            if standardised_columns(trial):
                 if options.model == "mlp":  # it has no expectations
                     yield "inputs", "the table's numbers are standardised"
                 else:
                     yield "note", STANDARDISED
-            yield from self._inferred_argument_notes()
-            yield from self._model_output_notes()
+            for text in guess_notes(trial, choice.framework, choice.arguments, self.model):
+                yield "note", text
         line = self._describe_architecture()
         if line:
             yield _display_name(options.architecture), line
@@ -284,60 +262,7 @@ class Overview:
             return f" in the first {len(schedule):,} rounds"
         return ""
 
-    def _inferred_argument_notes(self) -> Iterator[Line]:
-        """Yield a note on the constructor arguments that RoleML filled in, like `num_classes`."""
-        arguments = value_at(self._model.element, "constructor_args", "arguments") or {}
-        not_inferred = {*(self.plan.options.model_args or ()), "lr"}
-        sizes = [f"{name}={size}" for name, size in arguments.items() if name not in not_inferred]
-        if sizes:
-            yield "note", f"the model is made with {', '.join(sizes)}; else set 'model_args'"
-
-    def _model_output_notes(self) -> Iterator[Line]:
-        """Yield notes on how a torch module's outputs are read for scoring, such as logits or probabilities.
-
-        The usual case, one score for each class, gets no note.
-        """
-        trial = trial_findings(self._model.element)
-        options = self.plan.options
-        if trial.get("one_class") or getattr(self.model, "predicts_one_class", False):
-            if self.plan.schema.classes:
-                yield "note", "the labels are one-hot, so the model predicts one class; else set 'task'"
-            else:
-                yield "note", "the model predicts shares, like the labels; else write 'task: classification'"
-            return
-        if self._has_one_hot_labels():
-            yield (
-                "note",
-                "each sample has one label, and the model may predict several or none; to predict one "
-                "class, write 'loss: cross-entropy' for a torch module, or 'task: classification'",
-            )
-        if not trial or options.evaluate or "failure" in trial:
-            return
-        if trial["match"] is None:
-            yield (
-                "note",
-                "the outputs are not one prediction for each label, so they have no scores; see 'evaluate'",
-            )
-        elif trial["match"] == "classes-last":
-            yield (
-                "note",
-                "the scores take the last dimension of the outputs for the classes; else use 'evaluate'",
-            )
-        elif trial.get("link") == "softmax" and self.plan.schema.task == "multilabel":
-            yield "note", "the scores take each class with a softmax above 0.5; else use 'evaluate'"
-        elif trial["match"] == "each" and self.plan.schema.task != "regression":
-            kind = "probability" if trial["last"] == "Sigmoid" else "logit"
-            if options.loss is not None and type(self.model.criterion).__name__ != "BCELoss":
-                yield "note", f"the scores take each output for a {kind}; else use 'evaluate'"
-
-    def _has_one_hot_labels(self) -> bool:
-        """Return True if RoleML guessed the task `multilabel` for samples that have one label each."""
-        data = self.plan.data
-        if data is None or data.options.task or data.schema.task != "multilabel":
-            return False
-        return are_distributions(data.targets.y[data.indices("train")])
-
-    def _model_facts(self) -> Iterator[str]:
+    def _model_facts(self, trial: Trial) -> Iterator[str]:
         """Yield short phrases about the model: its parameter count, optimiser, batch size and loss."""
         options = self.plan.options
         params = self.model.get_params()
@@ -358,17 +283,8 @@ class Overview:
         if options.evaluate:
             yield f"tested by {_display_name(options.evaluate)}"
         batches = f"batches of {self.plan.assumed.get('batch_size', options.batch_size)}"
-        if self._model.element.get("class") in (LIGHTNING, KERAS):
-            yield from (self.model.describe_training(), batches)
-            return
-        optimizer: Any = getattr(self.model, "optimizer", None)
-        if hasattr(optimizer, "defaults") and (not options.fit or takes_optimizer(self.plan)):
-            rate = "a schedule" if self.plan.rates else f"lr {optimizer.defaults.get('lr')}"
-            yield f"{type(optimizer).__name__} with {rate}"
-        yield batches
-        loss = getattr(self.model, "criterion", None)
-        if loss is not None and "failure" not in trial_findings(self._model.element):
-            yield getattr(loss, "__name__", type(loss).__name__)
+        choice = self._model.choice
+        yield from choice.framework.describe_training(trial, choice.arguments, self.model, batches)
 
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the text to print after a run: its scores, its cost, and the next steps.

@@ -21,7 +21,7 @@ from roleml.experiments import experiment as experiment_module
 from roleml.experiments.checks import files, trial
 from roleml.experiments.checks import runs as run_checks
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.short_form import expansion
+from roleml.experiments.short_form import compiler
 from roleml.hub.at_user import short_form
 
 pytestmark = pytest.mark.extra  # scikit-learn, and the plots of a sweep
@@ -135,9 +135,9 @@ def spy(monkeypatch, module, name):
 
 @pytest.mark.parametrize("entrance", ENTRANCES)
 def test_one_call_validates_once(entrance, monkeypatch):
-    steps = [(expansion, "compile_plan"), (files, "check_config"), (trial, "try_model")]
+    steps = [(compiler, "compile_run"), (files, "check_config"), (trial, "try_model")]
     spies = [spy(monkeypatch, *step) for step in steps]
-    monkeypatch.setattr(short_form, "compile_plan", spies[0])
+    monkeypatch.setattr(short_form, "compile_run", spies[0])
     assert ENTRANCES[entrance](RIGHT) is None
     assert [each.call_count for each in spies] == [1, 1, 1]
 

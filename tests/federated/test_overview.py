@@ -13,13 +13,13 @@ import pytest
 from roleml.core.builders.errors import ConfigError
 from roleml.core.logs import logged_warnings
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.short_form.input_scaling import STANDARDISED
 from roleml.experiments.short_form.options import STUDY
 from roleml.federated.loading import description_in
 from roleml.federated.overview import as_table, rounds_of
 from roleml.federated.training import experiment_of
 from roleml.federated.trees_and_statistics import overview_of
 from roleml.library.architectures import Architecture, Server
+from roleml.library.frameworks.input_scaling import STANDARDISED
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.reading.scores import Score
 from roleml.runs.run import Run

@@ -72,10 +72,12 @@ def _compile_and_check(config: Mapping[str, Any], marks: Marks, folder: Path) ->
         if not options.is_short(config):
             return check_config(config, marks, folder)
         from roleml.experiments.checks.trial import try_model_on_cpu  # needs NumPy
-        from roleml.experiments.short_form.expansion import compile_plan, planning
+        from roleml.experiments.short_form.compiler import compile_run
+        from roleml.experiments.short_form.expansion import planning
+        from roleml.experiments.short_form.look import decide
 
         with planning(config, folder, marks) as plan:
-            compiled = compile_plan(plan, config)
+            compiled = compile_run(plan, decide(plan, config), config)
             check = check_config(compiled.config, marks, folder, short=config)
             if not check.findings.errors:
                 try_model_on_cpu(plan, compiled.description, None if config.get("roles") else plan.data)

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.description import Description, MethodDescription
-from roleml.experiments.short_form.models import trial_findings
+from roleml.experiments.short_form.models import build_once, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
-from roleml.library.data.strings import some
-from roleml.library.models.elements import build_model
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
-from roleml.library.models.frameworks import KERAS, TORCH_WRAPPERS
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.scoring.tally import SCORES
 from roleml.shared.errors import option_error
-from roleml.shared.importing import as_definition
 from roleml.shared.suggestions import did_you_mean
-from roleml.shared.units import some_of
 
 
 def try_model(plan: Plan, description: Description, data: Data | None, output: Path | None = None) -> Any:
@@ -38,7 +33,7 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
     """
     assert description.model is not None
     with not_warning(data.warnings if data else ()):
-        model = build_model(description.model.element)
+        model = build_once(plan, description.model.element)
         method = description.method
         if plan.options.start_from is not None:
             file = model_file(plan.located(plan.options.start_from))
@@ -61,12 +56,20 @@ def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) ->
     skipped, and so are pretrained models, which would have to be downloaded.
     """
     model = description.model
-    if model is None or model.element.get("class") in ("pretrained", "trees"):
+    if model is None or not model.choice.framework.is_built_for_checks:
         return None
-    arguments = dict(model.element.get("constructor_args") or {})
+    arguments = dict(model.choice.arguments)
     arguments.pop("device", None)
     on_cpu = replace(model, element={**model.element, "constructor_args": arguments})
     return try_model(plan, replace(description, model=on_cpu), data)
+
+
+def model_warnings(plan: Plan, description: Description, model: Any, sample: Data | None) -> list[str]:
+    """Return the warnings of the framework about a result of `try_model`. `sample` has local data, if any."""
+    if model is None or description.model is None or plan.options.model is None:
+        return []
+    choice = description.model.choice
+    return list(choice.framework.warnings(trial_of(plan), choice.arguments, model, sample))
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:
@@ -98,71 +101,3 @@ def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str
     if plan.options.metric is None:
         raise ValueError(f"the model's outputs give no {name} with this loss; add 'metric: loss'")
     raise option_error("metric", f"is {metric}, which is not measured{did_you_mean(name, known)}")
-
-
-def loss_warnings(plan: Plan, description: Description, model: Any) -> Iterator[str]:
-    """Yield warnings if the user's loss uses trainable weights that the clients will not train.
-
-    These are parameters of the loss itself, or of the original module, of which clients only get copies.
-    """
-    if plan.options.loss is None or plan.options.fit or plan.options.script:
-        return
-    if description.model is None or description.model.element.get("class") != "torch-module":
-        return
-    from roleml.library.models.torch.rehearsal import untrained_loss_weights  # needs torch
-
-    data = plan.data
-    classes_last = trial_findings(description.model.element).get("match") == "classes-last"
-    with not_warning(data.warnings if data else ()):
-        batch = None
-        if data is not None:
-            batch = data.sample(min(data.options.batch_size, 5))
-    untrained = untrained_loss_weights(
-        model, batch, as_definition(plan.options.model), classes_last=classes_last
-    )
-    names = untrained.of_original
-    if names:
-        yield (
-            f"the loss reads {some_of(names)} of the module that you have passed, but each client trains a "
-            "copy, so a penalty on these weights has no effect; compute it in the module's forward and "
-            "return it for the loss, or use 'fit', or the optimiser's weight_decay"
-        )
-    names = untrained.of_loss
-    if names:
-        yield (
-            f"the loss has parameters that are never trained: {some_of(names)}; to train them, move them "
-            "into the module, and let its forward apply them or return them for the loss. If they are meant "
-            "to be fixed, freeze them with requires_grad_(False)"
-        )
-
-
-def label_warnings(plan: Plan, description: Description, model: Any) -> Iterator[str]:
-    """Yield a warning if integer labels are renumbered although the model has an output for each value.
-
-    For example, the labels 3 and 7 become 0 and 1, which is surprising for a module with 10 outputs.
-    """
-    data = plan.data
-    if data is None or plan.schema.task != "classification":
-        return
-    classes = list(plan.schema.classes)
-    if description.model is None or description.model.element.get("class") not in (*TORCH_WRAPPERS, KERAS):
-        return
-    if (
-        plan.options.script
-        or plan.earlier
-        or "classes" in plan.given
-        or not getattr(model, "has_scores", True)
-    ):
-        return
-    if not all(map(str.isdecimal, classes)):
-        return
-    largest_label = max(map(int, classes))
-    if largest_label < len(classes):
-        return
-    with not_warning(data.warnings):
-        outputs = model.scores(data.sample(data.options.batch_size)[0]).shape[1:2]
-    if outputs and outputs[0] > largest_label:
-        yield (
-            f"the model has {outputs[0]} outputs, but learns the labels {some(classes)} as the first "
-            f"{len(classes)}; to keep their numbers, list 0 to {outputs[0] - 1} as 'classes'"
-        )

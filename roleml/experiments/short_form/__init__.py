@@ -1,12 +1,8 @@
 """The short form of a run configuration: a section `federated` or `statistics` instead of written roles.
 
-The section has the options of `federated.train` or `federated.statistics`. It is compiled in these steps:
+The section has the options of `federated.train` or `federated.statistics`. It becomes a configuration so:
 
-1. `plan` keeps the options, and reads the data. `start_from` and `decisions` make it read them as the run of
-   a saved model, or a resumed run, has read them.
-2. `batch_format` adapts the data options to the model and its loss.
-3. `models`, `methods` and `evaluation` translate the options to those of roles.
-4. `architecture` places the roles on actors, and `changes` applies the user's overrides.
-
-`expansion` runs these steps.
+1. `plan_options` has the typed options.
+2. `look` reads the data (`plan`, `batch_format`) and tries the model (`models`), and returns `Decisions`.
+3. `compiler` turns both into roles, with `methods`, `evaluation` and `architecture`. It reads nothing.
 """

@@ -13,7 +13,7 @@ from typing import Any
 
 from roleml.experiments.short_form.description import coordinating_actor
 from roleml.experiments.short_form.methods import merging_of, method_of, steps_of
-from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.library.algorithms import make_algorithm
 from roleml.library.architectures import (
     ARCHITECTURES,
@@ -26,6 +26,7 @@ from roleml.library.architectures import (
 from roleml.library.architectures.base import PARTICIPATION_FEATURES, is_supported
 from roleml.library.compat import declared
 from roleml.library.conductor.helpers import match_actors
+from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
@@ -47,7 +48,7 @@ _FEATURE_BY_STAGE = {
 _LAYOUT_KEYS = ("profiles", "roles", "relationship_rules", "relationships", "fleet")
 
 
-def architecture_of(plan: Plan) -> Architecture:
+def architecture_of(plan: PlanOptions) -> Architecture:
     """Create the `Architecture` that the training's option `architecture` names, such as "gossip".
 
     Raises:
@@ -81,7 +82,7 @@ def _unsupported_feature_error(
     )
 
 
-def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
+def used_features(plan: PlanOptions) -> Iterator[tuple[str, str]]:
     """Yield `(feature, option)` for each feature that the architecture must support for this training.
 
     For example, the option `epsilon` yields `("noise", "epsilon")`. The features are those of `FEATURES`. The
@@ -115,18 +116,6 @@ def used_features(plan: Plan) -> Iterator[tuple[str, str]]:
     for option, feature in PARTICIPATION_FEATURES.items():
         if getattr(options, option):
             yield feature, option
-
-
-def clients_of(plan: Plan) -> ClientNames:
-    """Return the names of the clients: those that the data give them, or else client1, client2 and so on.
-
-    For a run on real devices, the names are not known yet, and the result has none.
-    """
-    if not plan.share:
-        return ClientNames(None)
-    if plan.data is not None and plan.data.parts.has_names and plan.data.clients[0] != "0":
-        return ClientNames(list(plan.data.clients))
-    return ClientNames([f"client{i + 1}" for i in range(plan.clients)])
 
 
 def layout_of(architecture: Architecture, setup: Setup) -> Config:
@@ -249,7 +238,7 @@ def _coordinator_lacks_clients(layout: Mapping[str, Any], actor: str) -> bool:
     return isinstance(cls, type) and issubclass(cls, Coordinator)
 
 
-def with_baselines(layout: Config, setup: Setup) -> Config:
+def with_baselines(layout: Config, setup: Setup, choice: ModelChoice) -> Config:
     """Return an architecture's actors and roles (`layout`), plus the trainers for the option `baselines`.
 
     Each client gets a second trainer that trains only locally. If the pooled data of all clients are
@@ -263,9 +252,7 @@ def with_baselines(layout: Config, setup: Setup) -> Config:
         model = {
             key: value for key, value in setup.elements["model"].items() if not key.startswith("serializer")
         }
-        arguments = model.get("constructor_args", {})
-        if model.get("class") == "estimator" and "consensus" in arguments:
-            model["constructor_args"] = {**arguments, "consensus": {"clients": 1}}
+        model["constructor_args"] = choice.framework.alone(choice.arguments)
         return {
             "class": Setup.role(LoneTrainer)["class"],
             "callers": actor,

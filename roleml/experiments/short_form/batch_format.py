@@ -8,19 +8,17 @@ them, on the raw ones.
 
 from __future__ import annotations
 
-import sys
 from enum import IntEnum
 from typing import Any
 
 from roleml.experiments.short_form.batch_fields import with_loader_options, with_raw_batch_options
-from roleml.experiments.short_form.frameworks import trains_with_lightning
 from roleml.experiments.short_form.label_options import loss_needs_signed_labels, with_label_options
-from roleml.experiments.short_form.models import model_of, module_of, trial_findings
+from roleml.experiments.short_form.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.tables.source import TableSource
 from roleml.library.models.arrays import leaves
-from roleml.library.models.frameworks import LIGHTNING_PACKAGES, is_data_module
+from roleml.library.models.frameworks import is_data_module
 from roleml.shared.named import with_objects
 
 
@@ -52,15 +50,17 @@ def adapt_data_to_model(plan: Plan) -> Plan:
     data = plan.data
     if data is None or not _may_need_raw_batches(plan, data):
         return plan
-    module = module_of(plan)
-    if module is None:
+    trial = trial_of(plan)
+    framework = framework_for(trial)
+    if not framework.takes_raw_batches:
         return plan
+    module = trial.specimen.example
     with not_warning(data.warnings):
         if data.source.raw:
             return with_raw_batch_options(plan, module)
         if loss_needs_signed_labels(plan, data):
             return _switch_to_raw_batches(plan, module)
-        if trains_with_lightning(plan, module) and _preprocessing_changes_labels(data):
+        if framework.has_own_loop and _preprocessing_changes_labels(data):
             raw_plan = _switch_to_raw_batches(plan, module)
             if _try_model(raw_plan) != _Fit.FAILS:
                 return raw_plan
@@ -105,7 +105,7 @@ def _choose_format_by_trial(plan: Plan, data: Data, module: Any) -> Plan:
         raw_plan = _switch_to_raw_batches(plan, module)
     except ValueError:  # such as a table, or samples that cannot be stacked
         return plan
-    has_fixed_outputs = renumbers_labels and _layer_widths(module) == _layer_widths(module_of(raw_plan))
+    has_fixed_outputs = renumbers_labels and _layer_widths(plan) == _layer_widths(raw_plan)
     raw_fit = _try_model(raw_plan)
 
     # 3. Take the better format. In a tie, raw batches win if the integer labels must stay as they are.
@@ -128,8 +128,8 @@ def _switch_to_raw_batches(plan: Plan, module: Any) -> Plan:
 def _try_model(plan: Plan) -> _Fit:
     """Run the training's model and loss on a few samples, and grade how well that works."""
     try:
-        findings = trial_findings(model_of(plan))
-    except (TypeError, ValueError):  # the compiler reports it for the plan that is chosen
+        findings = choose_model(plan).findings
+    except (TypeError, ValueError):  # `decide` reports it for the plan that is chosen
         return _Fit.FAILS
     if "failure" in findings:
         return _Fit.UNTESTED
@@ -152,8 +152,8 @@ def _may_need_raw_batches(plan: Plan, data: Data) -> bool:
     if options.raw is False or options.script or source.files or source.labels is None:
         return False
     is_plain_array = source.labels.ndim == 1 and source.datasets is None and options.loss is None
-    if is_plain_array and not sys.modules.keys().isdisjoint(LIGHTNING_PACKAGES):
-        is_plain_array = not trains_with_lightning(plan, module_of(plan))  # it has its own loss
+    if is_plain_array and not isinstance(source, TableSource):
+        is_plain_array = not framework_for(trial_of(plan)).has_own_loop  # it has its own loss
     return _is_tokenized_table(data) or not (is_plain_array or isinstance(source, TableSource))
 
 
@@ -179,8 +179,9 @@ def _renumbers_sequence_labels(data: Data) -> bool:
     return is_sequence and targets.classes != list(map(str, range(len(targets.classes))))
 
 
-def _layer_widths(module: Any) -> list[Any]:
-    """Return `out_features` or `out_channels` for each layer of a module; None if it has neither."""
+def _layer_widths(plan: Plan) -> list[Any]:
+    """Return `out_features` or `out_channels` for each layer of the module; None if it has neither."""
+    module = trial_of(plan).specimen.example
     return [
         getattr(layer, "out_features", getattr(layer, "out_channels", None)) for layer in module.modules()
     ]

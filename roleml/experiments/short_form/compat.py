@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.description import Description
+from roleml.experiments.short_form.look import decide
+from roleml.experiments.short_form.models import rehearsed_model
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.trees_and_statistics import compile_tables
 from roleml.library.prediction.saved import model_fingerprint, predictor_description
@@ -40,4 +42,10 @@ def fingerprint_of(config: Any, description: Mapping[str, Any], folder: Path) ->
 
 def table_roles(plan: Plan) -> dict[str, Any]:
     """Return the key `roles` of the run configuration for federated statistics or boosted trees."""
-    return compile_tables(plan)[0]
+    config = {"statistics" if plan.is_study else "federated": plan.given}
+    return compile_tables(plan, decide(plan, config))[0]
+
+
+def model_of(plan: Plan) -> dict[str, Any]:
+    """Return the configuration that builds the model of a training."""
+    return rehearsed_model(plan).element()

@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.checkpoints import SUFFIX
 from roleml.core.logs import warn_once
+from roleml.experiments.short_form.data_facts import DataFacts
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import DATA_KEYS, form_of
 from roleml.library.data.options import STORED_DECISIONS
-from roleml.library.models.frameworks import KERAS, LIGHTNING
+from roleml.library.frameworks.table import ModelChoice
 from roleml.runs.compat import has_first_guesses
 from roleml.runs.json_values import plain
 from roleml.runs.resuming import Saved
@@ -28,6 +29,7 @@ from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.library.data.data import Data
+    from roleml.library.data.schema import Schema
 
 
 logger = logging.getLogger("roleml.simulation")
@@ -35,6 +37,7 @@ logger = logging.getLogger("roleml.simulation")
 #: the name of the file in a folder of checkpoints
 DECISIONS = "decisions.json"
 FORMAT = 1
+_STORED_FIELDS = ("options", "assumed", "model_arguments", "data", "checksum", "seed", "has_first_guesses")
 
 #: the arguments of a model that choose a rule. A run that has begun without one continues without it.
 RULE_ARGUMENTS = ("one_class", "adapted", "consensus")
@@ -48,9 +51,10 @@ MAY_BE_PATHS = ("data", "test", "validation", "start_from")
 
 @dataclass(frozen=True, kw_only=True)
 class Decisions:
-    """The guesses that a run has made about its data and model, stored so that resuming repeats them.
+    """The facts that RoleML has found out or guessed about a run's data and model.
 
-    Whatever is None or absent is guessed as in a new run.
+    A checkpoint, a stored model or a survey of the sites gives some of them. `look.decide` completes these:
+    whatever is None or absent is guessed as in a new run.
     """
 
     #: the `_deciding_options` that the user has written; None if they are unknown
@@ -68,6 +72,26 @@ class Decisions:
     seed: int | None = None
     #: True if version 5c1518a has begun the run. Its decisions about the data have to be found again.
     has_first_guesses: bool = False
+
+    #: True if these come from a sample, a stored model or a survey, and replace a look at the sites' data
+    is_for_sites: bool = False
+    #: the arguments for the wrapper of a torch module that its trial has given there; None without a trial
+    sample_arguments: Mapping[str, Any] | None = None
+
+    facts: DataFacts = field(default_factory=DataFacts)
+    #: the columns, classes and task; None if no model needs them, or only the sites know them
+    schema: Schema | None = None
+    #: None for statistics, and if only scripts have a model
+    model: ModelChoice | None = None
+    #: the file with the weights of `start_from`
+    start_file: str | None = None
+    #: the options `script` and `launcher`, with absolute paths
+    script: str | None = None
+    launcher: str | None = None
+    #: with `test_only`, the scores to count
+    scores: Sequence[str] = ()
+    #: the section `experiment`, with the content of a file of devices
+    experiment: Mapping[str, Any] = field(default_factory=dict)
 
     @staticmethod
     def of_run(description: Description, short: Mapping[str, Any] | None) -> Decisions:
@@ -124,19 +148,10 @@ class Decisions:
         """
         return "scale" not in self.model_arguments and not self.has_first_guesses
 
-    @property
-    def began_without_framework(self) -> bool:
-        """True for a resumed run whose model was not trained by the loop of Lightning or Keras."""
-        return bool(self.model_arguments) and "framework" not in self.model_arguments
-
-    def allows_rule(self, argument: str) -> bool:
-        """Return True for a new run, and for a resumed one whose model has begun with this argument."""
-        return not self.model_arguments or argument in self.model_arguments
-
     def write(self, folder: Path) -> None:
         """Write `decisions.json` into a folder of checkpoints, replacing any earlier file."""
         folder.mkdir(parents=True, exist_ok=True)
-        content = {"format": FORMAT, **asdict(self)}
+        content = {"format": FORMAT, **{name: getattr(self, name) for name in _STORED_FIELDS}}
         replace_text(folder / DECISIONS, json.dumps(content, indent=2) + "\n")
 
     def were_made_for(self, section: Mapping[str, Any]) -> bool:
@@ -267,12 +282,12 @@ def _guessed_model_arguments(description: Description) -> dict[str, Any]:
     """Return the model's constructor arguments that were guessed, such as the `scale` of its outputs."""
     if description.model is None:
         return {}
-    arguments = description.model.element.get("constructor_args") or {}
+    model = description.model.choice
+    arguments = model.arguments
     guessed = {name: plain(arguments.get(name)) for name in _GUESSED_ARGUMENTS}
     guessed |= {name: plain(arguments[name]) for name in RULE_ARGUMENTS if name in arguments}
-    wrapper = description.model.element.get("class")
-    if wrapper in (LIGHTNING, KERAS):
-        guessed |= {"framework": wrapper, "max_epochs": arguments.get("max_epochs")}
+    if model.framework.has_own_loop:
+        guessed |= {"framework": model.wrapper, "max_epochs": arguments.get("max_epochs")}
     return guessed
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.helpers import unescaped, varies
+from roleml.library.frameworks.table import ModelChoice
 from roleml.runs.defaults import with_run_seed
 from roleml.runs.json_values import plain
 from roleml.runs.notes import RunNotes
@@ -37,6 +38,7 @@ class ModelDescription:
     element: Mapping[str, Any]
     #: the file to which the server saves it, such as `$run/model.npz`
     file: str | None
+    choice: ModelChoice = field(default_factory=lambda: ModelChoice(None, {}), repr=False, compare=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,7 +100,7 @@ class Description:
         """Extract the model, the data options and the rounds' options from a configuration with `roles`.
 
         This looks for roles named `coordinator` and `trainer`. Use it only if the user has written or changed
-        the roles: for generated roles, `compile_plan` returns these facts.
+        the roles: for generated roles, `compile_run` returns these facts.
         """
         server = value_at(config, "roles", coordinating_actor(value_at(config, "roles")), "coordinator")
         element = value_at(server, "impl", "model")
@@ -118,7 +120,10 @@ class Description:
             read_options = {}
         model = None
         if isinstance(element, Mapping):
-            model = ModelDescription(unescaped(element), unescaped(element.get("serializer_destination")))
+            element = unescaped(element)
+            model = ModelDescription(
+                element, element.get("serializer_destination"), ModelChoice.of_handwritten(element)
+            )
         return Description(model, read_options or None, MethodDescription.of(unescaped(options or {})))
 
     def reads_with(self, arguments: Any) -> bool:

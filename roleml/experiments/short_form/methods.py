@@ -6,14 +6,16 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.data_facts import DataFacts
+from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
 from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
+from roleml.library.frameworks.table import framework_of
 from roleml.library.mergers.robust import RobustMerger, least_models, merger_factory
 from roleml.library.mergers.server import OPTIMIZERS, make_optimizer
-from roleml.library.models.elements import build_model
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.rounds.merger_rules import conflict_with_steps
 from roleml.library.rounds.participation import Participation
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
@@ -43,7 +45,7 @@ class Method(NamedTuple):
     own: str | None = None
 
 
-def method_of(plan: Plan) -> Method:
+def method_of(plan: PlanOptions) -> Method:
     """Translate the training option `algorithm`, such as "fedprox", to the settings of the roles.
 
     Raises:
@@ -74,7 +76,7 @@ def method_of(plan: Plan) -> Method:
     return Method(aggregator_role(**merging), spec, None if name in ALGORITHMS else name)
 
 
-def merging_of(plan: Plan) -> dict[str, Any]:
+def merging_of(plan: PlanOptions) -> dict[str, Any]:
     """Return the aggregator's `optimizer` and `merger`, as far as the training's options name them.
 
     For example, the algorithm "fedadam" gives `{"optimizer": "fedadam"}`. "median" gives
@@ -93,7 +95,7 @@ def merging_of(plan: Plan) -> dict[str, Any]:
     return merging
 
 
-def _parse_merger(plan: Plan) -> Any:
+def _parse_merger(plan: PlanOptions) -> Any:
     """Return the normalised training option `merger`. Raises ValueError unless it makes a robust merger."""
     name, spec = _parse_typed_option(plan, "merger")
     if name not in ROBUST and "." not in name:
@@ -111,7 +113,9 @@ def _parse_merger(plan: Plan) -> Any:
     return spec
 
 
-def participation_options(plan: Plan, architecture: Architecture, steps: list[Any]) -> dict[str, Any]:
+def participation_options(
+    plan: PlanOptions, data: DataFacts, architecture: Architecture, steps: list[Any]
+) -> dict[str, Any]:
     """Return the coordinator's options for its cohort, quorum and time limits; None for those not set.
 
     Raises:
@@ -119,11 +123,11 @@ def participation_options(plan: Plan, architecture: Architecture, steps: list[An
     """
     options = plan.options
     participation = Participation.from_options(vars(options))
-    if plan.share:  # the number of real devices is not known yet
+    if not data.on_sites:  # the number of real devices is not known yet
         shape = architecture.round_shape()
         minimum = least_models(merging_of(plan).get("merger")) if shape == "own" else 1
         if shape not in ("groups", "neighbours"):  # else the shares are not of all clients
-            participation.require_possible(plan.clients, minimum)
+            participation.require_possible(data.clients, minimum)
     make_merger = merger_factory(merging_of(plan).get("merger"))
     if make_merger is not None:
         conflict = conflict_with_steps(type(make_merger()), Pipeline(steps))
@@ -142,7 +146,7 @@ def participation_options(plan: Plan, architecture: Architecture, steps: list[An
     return found
 
 
-def _parse_typed_option(plan: Plan, option: str) -> tuple[str, Any]:
+def _parse_typed_option(plan: PlanOptions, option: str) -> tuple[str, Any]:
     """Return the name in the training option `algorithm` or `merger`, and the normalised option.
 
     The latter is `{"type": name, "options": ...}`, or only the name if there are no options.
@@ -167,7 +171,7 @@ def _parse_typed_option(plan: Plan, option: str) -> tuple[str, Any]:
     return name, name
 
 
-def takes_optimizer(plan: Plan) -> bool:
+def takes_optimizer(plan: PlanOptions) -> bool:
     """Return True if the user's training function, the option `fit`, has a parameter `optimizer`.
 
     Raises:
@@ -190,7 +194,7 @@ def takes_optimizer(plan: Plan) -> bool:
     return has_optimizer
 
 
-def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
+def steps_of(plan: PlanOptions, *, of_changes: bool = True) -> list[Any]:
     """Return the steps that process a client's update, such as clipping, noise and compression, in order.
 
     They follow from the training options `updates`, `clip` and `epsilon`. With `of_changes`, the step `delta`
@@ -224,7 +228,7 @@ def steps_of(plan: Plan, *, of_changes: bool = True) -> list[Any]:
     return sorted(steps, key=_stage)
 
 
-def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) -> dict[str, Any]:
+def record_options(plan: PlanOptions, method: Method, model: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the trainers' options for record-level differential privacy (DP-SGD), as in `of: records`.
 
     Raises:
@@ -234,7 +238,7 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
     algorithm = make_algorithm(method.algorithm)
     if options.epsilon is None:
         raise option_error("of", "needs a budget; add 'epsilon: 8'")
-    if options.script or options.fit or model is None or model["class"] in ("pretrained", "estimator", "mlp"):
+    if options.script or options.fit or model is None or not framework_of(model["class"]).protects_records:
         raise option_error(
             "of", "is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
         )
@@ -243,13 +247,6 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
             "algorithm", "may use records outside of the protected training; try fedavg or fedprox"
         )
     plan.refuse({"shuffle", "drop_last", "prefetch"}, "with 'of: records', which draws each batch at random")
-    from roleml.library.trainers.dp_sgd import check_model  # needs torch
-    from roleml.library.trainers.independence import check_independence
-
-    example = build_model(model)
-    check_model(example)
-    if plan.data is not None:  # else each device tests it with its own records
-        check_independence(example, plan.data.batches("train").dataset)
     epochs = plan.total_epochs
     return {"epsilon": options.epsilon, "delta": options.delta, "epochs": epochs, "norm": options.clip or 1.0}
 
@@ -257,3 +254,22 @@ def record_options(plan: Plan, method: Method, model: Mapping[str, Any] | None) 
 def _stage(step: Any) -> Stage:
     """Return the stage of the update pipeline to which a configured step, such as "int8", belongs."""
     return read_steps([step])[0].cls.stage
+
+
+def refuse_unused_training_options(plan: PlanOptions) -> None:
+    """Raise ValueError for an option that the training loop would ignore, such as `lr` with a `script`."""
+    if plan.options.script:
+        plan.refuse(
+            {"epochs", "local_steps", "lr", "optimizer", "fit", *STEP_OPTIONS},
+            "with 'script', which trains in its own way",
+        )
+    else:
+        plan.refuse({"script_args", "launcher"}, "without 'script'")
+    if plan.options.local_steps is not None:
+        plan.refuse({"epochs"}, "with 'local_steps', which sets the length of a round")
+    if plan.options.fit:
+        plan.refuse(STEP_OPTIONS, "with 'fit', which makes its own steps")
+    if plan.options.stack > 1:
+        plan.refuse(STEP_OPTIONS, "with 'stack', which makes plain steps")
+    if plan.options.fit and not takes_optimizer(plan):
+        plan.refuse({"lr", "optimizer"}, "unless 'fit' has the parameter 'optimizer'")

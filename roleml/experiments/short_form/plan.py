@@ -1,4 +1,4 @@
-"""The options of a training together with its data: the input of the compiler."""
+"""The options of a training together with its data: the input of `look.decide`."""
 
 from __future__ import annotations
 
@@ -7,21 +7,21 @@ import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from roleml.core.builders.value_types import without_empty
+from roleml.experiments.short_form.data_facts import DataFacts
 from roleml.experiments.short_form.decisions import Decisions
-from roleml.experiments.short_form.options import DATA_KEYS, TRAINING, Training
-from roleml.experiments.short_form.schedules import epochs_by_round, is_schedule, rates_by_round
+from roleml.experiments.short_form.options import DATA_KEYS
+from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.experiments.short_form.start_from import EarlierModel
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.conductor.helpers import Template
 from roleml.library.data.data import Data, read
 from roleml.library.data.options import DIVISION
 from roleml.library.data.schema import Schema
+from roleml.library.frameworks.specimens import Specimens
+from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.files import model_file
 from roleml.names import SHORT_NAMES
 from roleml.runs.run import Run
@@ -35,18 +35,7 @@ CLIENTS = 10
 PRETRAINED_SIZE = 224
 
 
-@dataclass(frozen=True)
-class SampleFormat:
-    """The decisions about data and model that all real sites of a run get: see `sample_format.py`."""
-
-    schema: dict[str, Any]
-    #: the data options that RoleML has chosen, such as `raw`
-    options: dict[str, Any] = field(default_factory=dict)
-    #: the arguments for the wrapper of a torch module that its trial has given; None without a trial
-    module_arguments: dict[str, Any] | None = None
-
-
-class Plan:
+class Plan(PlanOptions):
     """The options in a configuration's `federated` section, and their data, which are read on first use.
 
     Args:
@@ -69,22 +58,17 @@ class Plan:
         Raises:
             ValueError: `data` is missing, or whole clients are to be held out on real devices.
         """
-        self.given = without_empty(section)
-        """The options that the user has written."""
-        self.options = Training(**{key: value for key, value in self.given.items() if key in TRAINING.fields})
-        self.is_study = is_study
+        super().__init__(section, is_study=is_study)
         self.folder = folder
         self._schema = schema
         self.assumed: dict[str, Any] = {}
         """The options of the data that follow from the model and the loss."""
-        self.sample_format: SampleFormat | None = None
-        """For a submitted run, the decisions that replace a look at the sites' data."""
         self.decisions = Decisions()
-        """The decisions of the run that this plan continues. A new run has none."""
-        if self.options.data is None and self.options.script is None:
-            raise option_error("data", "is missing; name a folder or a file, or try 'digits'")
-        if self.options.data is None:
-            self.refuse(set(DATA_KEYS) - {"clients"}, "without 'data'")
+        """The decisions that are made already: those of a resumed run, or of a sample of the sites' data."""
+        self.specimens = Specimens()
+        """The instances of the user's model, which the copies of this plan share."""
+        self.tried_model: ModelChoice | None = None
+        """The result of `models.choose_model` for this plan's batches, once it is known."""
         if schema is not None and self.options.holds_out_clients:
             raise option_error(
                 "group",
@@ -102,16 +86,11 @@ class Plan:
             if isinstance(member, cached_property):
                 vars(other).pop(name, None)
         other.assumed = self.assumed | options
-        return other
-
-    def with_sample_format(self, sample_format: SampleFormat) -> Plan:
-        """Return a copy of a plan for real sites, with the decisions that a sample of the data has given."""
-        other = self.assuming(**sample_format.options)
-        other.sample_format = sample_format
+        other.tried_model = None
         return other
 
     def continuing(self, decisions: Decisions) -> Plan:
-        """Return a copy that uses a resumed run's stored guesses about data and model, instead of new ones.
+        """Return a copy that uses earlier guesses about data and model, instead of new ones.
 
         The plan stays as it is if the decisions do not fit its options or its data. The run cannot continue
         then, and the comparison with its checkpoints tells the user why.
@@ -125,14 +104,6 @@ class Plan:
         except ValueError:
             return self
         return continued
-
-    def refuse(self, names: Any, reason: str) -> None:
-        """Raise ValueError if the user has set one of the options in `names`.
-
-        `reason` continues the message "... has no effect", as in "without 'data'".
-        """
-        for name in sorted(self.given.keys() & names):
-            raise option_error(name, f"has no effect {reason}; remove it")
 
     def located(self, value: Any) -> Any:
         """Make `value` an absolute path if it names an existing file or folder, or else return it unchanged.
@@ -151,33 +122,11 @@ class Plan:
                     return os.path.abspath(path)
         return value
 
-    @cached_property
-    def epochs(self) -> int | list[int]:
-        """The epochs of a round, or with a schedule `epochs_by_round`. Raises ValueError if it is wrong."""
-        if is_schedule(self.options.epochs):
-            return epochs_by_round(self.options.epochs, self.options.rounds)
-        return int(self.options.epochs)
-
-    @property
-    def total_epochs(self) -> int:
-        """The epochs of a client that takes part in all rounds."""
-        if isinstance(self.epochs, list):
-            later_rounds = self.options.rounds - len(self.epochs)  # for a very long run, this is an estimate
-            return sum(self.epochs) + later_rounds * self.epochs[-1]
-        return self.options.rounds * self.epochs
-
-    @cached_property
-    def rates(self) -> list[float] | None:
-        """The result of `rates_by_round`, or None without a schedule. Raises ValueError if it is wrong."""
-        if is_schedule(self.options.lr):
-            return rates_by_round(self.options.lr, self.options.rounds)
-        return None
-
     @property
     def is_raw(self) -> bool:
         """True if the batches of the user's dataset reach the model without RoleML's preprocessing."""
-        if self.sample_format is not None:
-            return bool(self.sample_format.options.get("raw"))
+        if self.decisions.is_for_sites:
+            return bool(self.assumed.get("raw"))
         return self.data is not None and self.data.source.raw
 
     @cached_property
@@ -326,28 +275,31 @@ class Plan:
             return len(self.data.clients)
         return self.options.clients or 2
 
+    @cached_property
+    def facts(self) -> DataFacts:
+        """The facts of the data that the compiler needs."""
+        data = self.data
+        reading = {} if self.options.data is None else self.reading
+        splits = ("validation", "test")
+        if data is None:
+            on_sites = self._schema is not None
+            parts = frozenset(part for part in splits if on_sites and getattr(self.options, part) != 0)
+            return DataFacts(reading, self.clients, parts, on_sites=on_sites)
+        return DataFacts(
+            reading,
+            self.clients,
+            frozenset(part for part in splits if data.size(part) > 0),
+            names=tuple(data.clients) if data.parts.has_names else (),
+            sizes=tuple(len(data.parts.indices("train", client)) for client in range(self.clients)),
+            held_out=tuple(data.parts.held_out),
+        )
+
     @property
     def share(self) -> dict[str, Any]:
-        """The constructor argument `client`, as a template that expands to each simulated client's index.
-
-        The dict is empty for real devices, each of which has only its own data.
-        """
-        if self._schema is not None:
-            return {}
-        return {"client": Template(f"$c[0-{self.clients - 1}]")}
+        return self.facts.share
 
     def has(self, part: str) -> bool:
-        """Return True if the data have the split `part`, which is "validation" or "test"."""
-        if self.data is None:
-            return self._schema is not None and getattr(self.options, part) != 0
-        return self.data.size(part) > 0
+        return part in self.facts.parts
 
     def dataset(self, part: str, *, of_clients: bool) -> dict[str, Any]:
-        """Return the configuration of a role's dataset for the split `part`: "train", "validation" or "test".
-
-        With `of_clients`, each client gets its own samples. Otherwise, the dataset has those of all clients.
-        """
-        arguments = {**self.reading, "part": part}
-        if of_clients:
-            arguments |= self.share
-        return {"constructor": "data", "constructor_args": arguments}
+        return self.facts.dataset(part, of_clients=of_clients)

@@ -8,20 +8,36 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any
 
-from roleml.experiments.short_form.models import model_of, module_of
-from roleml.experiments.short_form.plan import Plan, SampleFormat
+from roleml.experiments.short_form.decisions import Decisions
+from roleml.experiments.short_form.models import framework_for, rehearsed_model, trial_of
+from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import DIVISION, OF_FILES
-from roleml.library.models.frameworks import TORCH_WRAPPERS
+from roleml.library.frameworks.table import framework_of
 from roleml.shared.usage import CommandError
 
 #: the arguments for the wrapper of a torch module that depend on the data
 _FOUND_BY_TRIAL = ("arguments", "dtype", "trial", "copies", "changing", "scale")
 #: the data options that RoleML may choose for a reader's samples
 _GUESSED_OPTIONS = "raw columns target task ignore_index batch_size drop_last size normalize".split()
+
+
+@dataclass(frozen=True)
+class SampleFormat:
+    """The decisions about data and model for real sites, as the message of a survey has them."""
+
+    schema: dict[str, Any]
+    #: the data options that RoleML has chosen, such as `raw`
+    options: dict[str, Any] = field(default_factory=dict)
+    #: the arguments for the wrapper of a torch module that its trial has given; None without a trial
+    module_arguments: dict[str, Any] | None = None
+
+    def decisions(self) -> Decisions:
+        return Decisions(assumed=self.options, is_for_sites=True, sample_arguments=self.module_arguments)
 
 
 def format_of_sample(plan: Plan) -> SampleFormat:
@@ -34,9 +50,9 @@ def format_of_sample(plan: Plan) -> SampleFormat:
         layout = data.source.datasets.layout
         options |= {"raw": True, "columns": list(layout.columns), "target": list(layout.target) or False}
     module_arguments = None
-    if module_of(plan) is not None:
+    if plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
         with not_warning(data.warnings):
-            module_arguments = _trial_results(model_of(plan)["constructor_args"], plan)
+            module_arguments = _trial_results(rehearsed_model(plan).arguments, plan)
     return SampleFormat(data.schema.to_dict(), options, module_arguments)
 
 
@@ -52,7 +68,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
         if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):
             return None
     module_arguments = None
-    if stored.description["model"]["class"] in TORCH_WRAPPERS:
+    if framework_of(stored.description["model"]["class"]).takes_raw_batches:
         if stored.arguments.get("loss") != plan.options.loss:
             return None
         module_arguments = _trial_results(stored.arguments, plan)

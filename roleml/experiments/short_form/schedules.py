@@ -12,10 +12,10 @@ from typing import Any
 
 from roleml.core.builders.errors import ConfigError
 from roleml.library.compat import declared
+from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.optimizers import BASE_LR
 from roleml.library.rounds.schedules import ON_DEMAND, OnDemand
-from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -97,20 +97,20 @@ def base_rate(rates: list[float]) -> float:
     return next(filter(None, rates))
 
 
-def rate_schedules(rates: list[float], model: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the coordinator's option `schedules` for the learning rates of a model's configuration.
+def rate_schedules(rates: list[float], model: ModelChoice) -> dict[str, Any]:
+    """Return the coordinator's option `schedules` for the learning rates of a model.
 
     Raises:
         ValueError: the model's method `train` would ignore the rate.
     """
-    cls = as_definition(model["class"])
+    cls = as_definition(model.wrapper)
     if not (declared(cls, "applies_lr") or "lr" in inspect.signature(cls.train).parameters):
         raise option_error(
             "lr",
             "is a schedule, and this model keeps one rate; write a number, or use a torch module, 'mlp', or "
             "a class whose method 'train' has the parameter 'lr'",
         )
-    is_own_optimizer = "." in str(value_at(model, "constructor_args", "optimizer"))
+    is_own_optimizer = "." in str(model.arguments.get("optimizer"))
     if is_own_optimizer and declared(cls, "applies_lr"):  # it may give layers their own rates
         return {"lr": rates, BASE_LR: base_rate(rates)}
     return {"lr": rates}

@@ -47,7 +47,7 @@ def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
     size = min(per_round, MOST_CLIENTS)
     if "stack" in plan.given or size < FEWEST_CLIENTS or not declared(model, "trains_in_stacks"):
         return None
-    if plan.options.architecture not in ("server", "local"):  # others ask fewer clients at once
+    if architecture_of(plan).round_shape() not in ("star", "alone"):  # others ask fewer clients at once
         return None
     samples = plan.data.size("train") / plan.clients if plan.data else 0
     has_few_batches = samples < FEWEST_BATCHES * plan.options.batch_size

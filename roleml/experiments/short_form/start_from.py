@@ -18,12 +18,12 @@ from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Schema
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.survey import Style
-from roleml.library.models.frameworks import KERAS, LIGHTNING
+from roleml.library.frameworks.table import framework_of
+from roleml.library.frameworks.trial import Inherited
+from roleml.runs.folder import PREDICTOR
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
 
-#: the description of a model, beside its file
-PREDICTOR_FILE = "predictor.json"
 #: the options that decide which numbers a model gets for a sample
 _PREPROCESSING_OPTIONS = ("normalize", "size", "grey", "pixel_range")
 #: a function that reads the new run's data with some options
@@ -36,10 +36,9 @@ class EarlierModel:
     def __init__(self, description: Mapping[str, Any]) -> None:
         """Take the facts of a saved model from `description`, the content of its `predictor.json`."""
         self.schema = Schema.of(description["schema"])
-        self.scale: Any = description["model"]["arguments"].get("scale")
-        """The means and deviations by which its outputs are converted to the target's unit, or None."""
-        self.used_framework = description["model"]["class"] in (KERAS, LIGHTNING)
-        """True if the own loop of Keras or Lightning has trained the model."""
+        model = description["model"]
+        has_own_loop = framework_of(model["class"]).has_own_loop
+        self.inherited = Inherited(has_own_loop, self.schema.task, model["arguments"].get("scale"))
         self.warnings: list[str] = []
         """The differences between model and data that `read_options` has found, and cannot avoid."""
         self._matcher = SchemaMatcher(self.schema, self.warnings.append)
@@ -54,7 +53,7 @@ class EarlierModel:
         Raises:
             ValueError: `predictor.json` is damaged.
         """
-        predictor_file = file.with_name(PREDICTOR_FILE)
+        predictor_file = file.with_name(PREDICTOR)
         if file.stem != "model" or not predictor_file.is_file():
             return None
         try:

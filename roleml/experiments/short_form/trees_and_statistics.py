@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any
 
 from roleml.core.builders.errors import Problems
 from roleml.core.builders.value_types import Record, without_empty
+from roleml.experiments.short_form.data_facts import DataFacts
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.description import Description, MethodDescription, ModelDescription
 from roleml.experiments.short_form.options import FEDERATED, STUDY, form_of
 from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.experiments.short_form.schedules import is_schedule
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.options import BatchOptions
+from roleml.library.frameworks.table import ModelChoice
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
@@ -71,14 +75,23 @@ def uses_columns(config: Mapping[str, Any]) -> bool:
     return "xgboost" in sys.modules and issubclass(cls, sys.modules["xgboost"].XGBModel)
 
 
-def compile_tables(plan: Plan) -> tuple[Config, Description]:
+def decide_tables(plan: Plan, decisions: Decisions) -> Decisions:
+    """Return `decisions` with the parameters of the trees. Raises ValueError if the data are not a table."""
+    if plan.data is not None:
+        ClientTable(plan.data)  # validates the data
+    if plan.is_study:
+        return decisions
+    schema = None if plan.data is None else plan.schema
+    return replace(decisions, schema=schema, model=ModelChoice("trees", _xgboost_parameters(plan)))
+
+
+def compile_tables(plan: PlanOptions, decisions: Decisions) -> tuple[Config, Description]:
     """Return the key `roles` for federated statistics or boosted trees, and the run's main facts.
 
     Raises:
-        ValueError: the data are not a table, or an option does not apply.
+        ValueError: an option does not apply.
     """
-    if plan.data is not None:
-        ClientTable(plan.data)  # validates the data
+    data = decisions.facts
     updates = plan.options.updates
     if updates and not isinstance(updates, list):
         updates = [updates]
@@ -86,14 +99,14 @@ def compile_tables(plan: Plan) -> tuple[Config, Description]:
     if updates:
         update_options = {"updates": updates}
     if plan.is_study:
-        client, server = _statistics_roles(plan, update_options)
+        client, server = _statistics_roles(plan, data, update_options)
     else:
-        client, server = _tree_roles(plan, update_options)
-    read_options = {key: value for key, value in plan.reading.items() if key != "schema"}
-    dataset = {"constructor": "columns", "constructor_args": {**read_options, **plan.share}}
+        client, server = _tree_roles(plan, decisions, update_options)
+    read_options = {key: value for key, value in data.reading.items() if key != "schema"}
+    dataset = {"constructor": "columns", "constructor_args": {**read_options, **data.share}}
     model = None
     if not plan.is_study:
-        model = ModelDescription(_FOREST, _FOREST["serializer_destination"])
+        model = ModelDescription(_FOREST, _FOREST["serializer_destination"], ModelChoice("trees", {}))
         server["impl"] = {"model": dict(model.element)}
     roles = {
         "client.*": {"trainer": {**client, "callers": "server", "impl": {"dataset": dataset}}},
@@ -102,7 +115,7 @@ def compile_tables(plan: Plan) -> tuple[Config, Description]:
     return roles, Description(model, read_options, MethodDescription.of(server["options"]))
 
 
-def _statistics_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
+def _statistics_roles(plan: PlanOptions, data: DataFacts, update_options: Config) -> tuple[Config, Config]:
     """Return the configurations of the client role and the server role for federated statistics.
 
     `update_options` has the server's option `updates`, such as secure aggregation, or is empty.
@@ -118,10 +131,10 @@ def _statistics_roles(plan: Plan, update_options: Config) -> tuple[Config, Confi
         raise option_error(
             "extremes", "are values of single rows, which 'epsilon' protects; remove one of them"
         )
-    if plan.data is None:
+    if not data.are_here:
         plan.refuse({"each", "extremes"}, "on devices, whose owners decide with ROLEML_SHARE")
     share = {
-        "own": options.get("each", not update_options and plan.data is not None),
+        "own": options.get("each", not update_options and data.are_here),
         "extremes": options.get("extremes"),
     }
     return (
@@ -130,7 +143,7 @@ def _statistics_roles(plan: Plan, update_options: Config) -> tuple[Config, Confi
     )
 
 
-def _tree_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
+def _tree_roles(plan: PlanOptions, decisions: Decisions, update_options: Config) -> tuple[Config, Config]:
     """Return the configurations of the client role and the server role for boosted trees.
 
     `update_options` has the server's option `updates`, such as secure aggregation, or is empty.
@@ -147,11 +160,12 @@ def _tree_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
         raise option_error(
             max(privacy_options), "is for networks, and trees have no noise; try 'updates: secure-sum'"
         )
-    if not plan.has("validation"):
+    if "validation" not in decisions.facts.parts:
         plan.refuse({"metric", "patience"}, "without a validation part to choose the model")
     if is_schedule(plan.options.lr):
         raise option_error("lr", "is a schedule, and trees keep one rate; write a number")
-    trees = {**_xgboost_parameters(plan), **(plan.options.model_args or {})}
+    assert decisions.model is not None
+    trees = {**decisions.model.arguments, **(plan.options.model_args or {})}
     trees |= without_empty({"learning_rate": plan.options.lr})
     server_options: Config = {"rounds": 100}
     for xgboost_name, name in _SERVER_OPTIONS.items():
@@ -167,8 +181,8 @@ def _tree_roles(plan: Plan, update_options: Config) -> tuple[Config, Config]:
     }
     server_options |= {"trees": vars(TreeOptions(**without_empty(trees))), **update_options}
     server = TreeServer(**server_options)
-    if plan.data is not None:
-        server.check_scores(classes=bool(plan.schema.classes))
+    if decisions.schema is not None:
+        server.check_scores(classes=bool(decisions.schema.classes))
     return {"class": "tree-client"}, {"class": "tree-server", "options": server_options}
 
 

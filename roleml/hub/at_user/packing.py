@@ -38,7 +38,7 @@ from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import Marks, load_yaml_with_marks
 
 if TYPE_CHECKING:
-    from roleml.experiments.short_form.plan import SampleFormat
+    from roleml.experiments.short_form.sample_format import SampleFormat
 
 logger = logging.getLogger("roleml.hub")
 

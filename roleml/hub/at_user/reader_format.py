@@ -8,8 +8,7 @@ from typing import Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import DATA_KEYS
-from roleml.experiments.short_form.plan import SampleFormat
-from roleml.experiments.short_form.sample_format import require_only_guesses
+from roleml.experiments.short_form.sample_format import SampleFormat, require_only_guesses
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.schema_study import exact_sum_options, has_noise
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, with_placeholders

@@ -12,10 +12,12 @@ from typing import Any
 from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
-from roleml.experiments.short_form.expansion import compile_plan, planning
+from roleml.experiments.short_form.compiler import compile_run
+from roleml.experiments.short_form.expansion import planning
+from roleml.experiments.short_form.look import decide
 from roleml.experiments.short_form.options import form_of
-from roleml.experiments.short_form.plan import Plan, SampleFormat
-from roleml.experiments.short_form.sample_format import format_of_sample, format_of_stored_model
+from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.sample_format import SampleFormat, format_of_sample, format_of_stored_model
 from roleml.experiments.short_form.testing import tested_model
 from roleml.experiments.short_form.trees_and_statistics import uses_columns
 from roleml.experiments.validation import validate_for_devices
@@ -70,14 +72,18 @@ def compile_for_sites(
         section, fleet = with_placeholders(plan.given, document.get("fleet") or {})
 
     on_sites = {**document, form_of(document).name: section, "fleet": fleet}
-    with planning(on_sites, folder, written.marks, schema=sample_format.schema) as plan:
-        experiment = written.expanded_to(compile_plan(plan.with_sample_format(sample_format), on_sites))
+    with planning(on_sites, folder, written.marks, schema=sample_format.schema) as without_sample:
+        without_sample.specimens = plan.specimens
+        plan = without_sample.continuing(sample_format.decisions())
+        experiment = written.expanded_to(compile_run(plan, decide(plan, on_sites), on_sites))
     for actor in experiment.config["roles"]:
         if actor != CLIENTS and actor.startswith("client"):
             raise CommandError(
                 f"'roles' changes {actor}, but the clients are now the devices; write {CLIENTS}"
             )
-    experiment = validate_for_devices(experiment.changed(settings=role_settings), sample_data)
+    experiment = experiment.changed(settings=role_settings)
+    with planning(document, folder, written.marks, tries=False):
+        experiment = validate_for_devices(experiment, plan, sample_data)
     if script and os.path.isfile(script):
         return experiment, Path(script)
     return experiment, None
@@ -171,6 +177,7 @@ def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
             if isinstance(options.get(part), str) and not os.path.exists(plan.located(options[part])):
                 del options[part]
     local = Plan({**options, "data": sample or plan.options.data, "clients": 1}, plan.folder)
+    local.specimens = plan.specimens
     try:
         _ = local.data
     except FileNotFoundError as error:

@@ -19,15 +19,14 @@ from typing import Any, ClassVar
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Task
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
-from roleml.experiments.short_form.models import model_of
-from roleml.experiments.short_form.plan import Plan, SampleFormat
-from roleml.experiments.short_form.sample_format import format_of_sample, require_only_guesses
-from roleml.experiments.short_form.target_scaling import choose_output_scale
+from roleml.experiments.short_form.models import framework_for, trial_of
+from roleml.experiments.short_form.plan import Plan
+from roleml.experiments.short_form.sample_format import SampleFormat, format_of_sample, require_only_guesses
 from roleml.library.analytics.labels import LABELS, count_samples_by_label, label_terms, labels_in
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
 from roleml.library.data.schema import Schema
 from roleml.library.floors import floors
-from roleml.library.models.frameworks import KERAS, LIGHTNING
+from roleml.library.frameworks.target_scaling import choose_output_scale
 
 _UNLISTED_CLASSES = "the names of the classes stay at this site; list all of them as 'classes'"
 
@@ -95,8 +94,7 @@ class FormatDescriber(TermClient):
                 "the run needs the means or categories of the data, which stay at this site; simulate it "
                 "with a sample first"
             )
-        has_scale = own.task == "regression" and choose_output_scale(plan, is_torch_module=True) is not None
-        if has_scale and model_of(plan)["class"] not in (LIGHTNING, KERAS):
+        if own.task == "regression" and _needs_mean_of_target(plan):
             raise ValueError("the mean of the target stays at this site; write 'scale_target: false'")
         if own.classes and not plan.options.classes:
             labels = plan.data.source.labels
@@ -139,6 +137,16 @@ class FormatDescriber(TermClient):
         if not plan.is_raw or not needed <= set(classes):
             raise ValueError(_UNLISTED_CLASSES)
         return plan.assuming(classes=classes)
+
+
+def _needs_mean_of_target(plan: Plan) -> bool:
+    """Tell whether a regression would standardise its target, and has no own loop that can do without."""
+    if plan.options.model is None:
+        return plan.options.scale_target is not False and not plan.is_raw
+    trial = trial_of(plan)
+    return (
+        choose_output_scale(trial, is_torch_module=True) is not None and not framework_for(trial).has_own_loop
+    )
 
 
 class FormatCollector(TermServer):

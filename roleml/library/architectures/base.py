@@ -39,7 +39,7 @@ PARTICIPATION_FEATURES = {
 }
 """The options that each `Coordinator` applies by itself, with their features."""
 
-RoundShape = Literal["own", "star", "groups", "neighbours", "turns", "pooled"]
+RoundShape = Literal["own", "star", "groups", "neighbours", "turns", "alone", "pooled"]
 """The ways in which a round reaches the clients: see `Architecture.round_shape`."""
 
 
@@ -102,11 +102,19 @@ class Architecture(ABC):
         - "star": an `FLCoordinator` does so, as in plain federated learning.
         - "groups", "neighbours": each group or neighbourhood has its own cohort and quorum.
         - "turns": each client trains at its own pace, and a round counts the first answers.
+        - "alone": each client trains its own model, and shares nothing.
         - "pooled": one trainer has the data of all clients.
 
         Unless it is "own", `build` checks that a robust merger gets enough models.
         """
         return "own"
+
+    def takes_one_mean(self) -> bool:
+        """Return True if a round trains each client once, and merges all answers into one model.
+
+        The clients of a linear model then correct their drift, and so approach the fit on all rows.
+        """
+        return self.round_shape() == "star"
 
 
 def is_supported(architecture: Architecture | type[Architecture], feature: str) -> bool:

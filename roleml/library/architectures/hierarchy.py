@@ -14,6 +14,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
+import numpy as np
+
 from roleml.core.actor.meter import counting
 from roleml.core.context import RoleInstanceID, check_name
 from roleml.core.role.base import Role
@@ -329,6 +331,9 @@ class Hierarchy(Architecture):
 
     def round_shape(self) -> RoundShape:
         return "groups"
+
+    def takes_one_mean(self) -> bool:
+        return bool(np.max(self.steps) == 1)
 
     def build(self, setup: Setup) -> dict[str, Any]:
         updates = setup.options.get("updates", ())

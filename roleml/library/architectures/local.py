@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from roleml.library.architectures.base import FEATURES, Architecture
+from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.rounds.round import Round
@@ -45,6 +45,9 @@ class Local(Architecture):
         **dict.fromkeys(("quorum", "wait-for-lost"), "no client waits for another"),
         "script": "only a server leads scripts",
     }
+
+    def round_shape(self) -> RoundShape:
+        return "alone"
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if "baselines" in setup.options:

@@ -9,7 +9,7 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.clients import ClientNames
-from roleml.library.models.frameworks import WRAPPERS
+from roleml.library.frameworks.table import framework_of
 from roleml.shared.named import UNSAVED, as_plain
 
 __all__ = ["ClientNames", "Setup"]
@@ -57,7 +57,7 @@ class Setup:
         if model_args:
             model = copy.deepcopy(role["impl"]["model"])
             arguments = model.setdefault("constructor_args", {})
-            if model["class"] in WRAPPERS:
+            if framework_of(model["class"]).nests_arguments:
                 arguments = arguments.setdefault("arguments", {})
             arguments.update(as_plain(dict(model_args)))
             role["impl"] = {**role["impl"], "model": model}

@@ -17,7 +17,7 @@ import pytest
 
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
-from roleml.experiments.short_form.plan import SampleFormat
+from roleml.experiments.short_form.sample_format import SampleFormat
 from roleml.federated.training import experiment_of
 from roleml.hub.at_hub.chunked import Chunked
 from roleml.hub.at_hub.store import Folder

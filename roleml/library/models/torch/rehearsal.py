@@ -5,6 +5,7 @@ If the model cannot compute with the batch, a check finds nothing. The trial or 
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
@@ -21,14 +22,23 @@ from roleml.library.models.torch.aliases import address_of
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.calls import call_loss, call_module, is_builtin_loss, unpack_batch
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
+from roleml.library.models.torch.frozen import checksum
 from roleml.library.models.torch.trial import FAILURES, eager_mode
 
 
-def require_equal_copy(module: nn.Module) -> None:
+def require_equal_copy(module: nn.Module, copied: nn.Module) -> None:
     """Raise ValueError if a copy of a module lacks a layer or a function, or has other weights."""
-    name = first_difference(module, copy_module(module, shared=_frozen_parameters(module)))
+    name = first_difference(module, copied)
     if name is not None:
         raise copy_error(f"a copy does not have the same {name!r}")
+
+
+def lasting_state(module: nn.Module) -> object:
+    """Return a value that changes if a trial adds hooks or layers, or changes lazy or frozen weights."""
+    hooks = {name: len(value) for name, value in vars(module).items() if isinstance(value, OrderedDict)}
+    tensors = (*module.named_parameters(), *module.named_buffers())
+    is_lazy = {name: nn.parameter.is_lazy(tensor) for name, tensor in tensors}
+    return hooks, is_lazy, list(map(checksum, _frozen_parameters(module)))
 
 
 def require_independent_copy(model: SimpleTorchModel, original: nn.Module, batch: Any) -> None:

@@ -163,7 +163,7 @@ class ModuleModel(SimpleTorchXYModel):
         if findings.get("logits") and not findings.get("raw"):
             network = _Logits(network)
         criterion = build_loss(loss or findings.get("loss", "mse"), self._last, ignore_index)
-        if scale is not None and self._last not in _LIMITED and findings.get("flat"):
+        if scale is not None and self.can_scale_target:
             if not isinstance(network, Rescaled):  # the result of an earlier run already is
                 network = Rescaled(network, *scale)
             if loss is None or (type(loss) is str and loss.lower() in ("mse", "mae", "huber")):
@@ -448,6 +448,11 @@ class ModuleModel(SimpleTorchXYModel):
         outputs = rows_of(forward.loss_input, rows, forward.size)
         targets = {key: rows_of(value, rows, forward.size) for key, value in forward.targets.items()}
         return self.__sums_of_batch(_Forward(outputs, outputs, targets, len(rows)))
+
+    @property
+    def can_scale_target(self) -> bool:
+        """False if the module predicts images, or ends with a function of limited range such as ReLU."""
+        return self._last not in _LIMITED and bool(self.__found.get("flat"))
 
     @property
     def scales_target(self) -> bool:

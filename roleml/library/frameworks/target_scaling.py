@@ -6,9 +6,13 @@ module decides from the options alone. `unit_guesses` looks at the outputs of a 
 
 from __future__ import annotations
 
-from roleml.experiments.short_form.plan import Plan
-from roleml.library.data.schema import Schema
+from typing import TYPE_CHECKING
+
+from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.shared.errors import option_error
+
+if TYPE_CHECKING:
+    from roleml.library.data.schema import Schema
 
 #: `[means, deviations]`, each with one number for each target
 Scale = list[list[float]]
@@ -17,7 +21,7 @@ Scale = list[list[float]]
 _DIFFERENCE_LOSSES = (None, "mse", "mae", "huber")
 
 
-def choose_output_scale(plan: Plan, *, is_torch_module: bool) -> Scale | None:
+def choose_output_scale(trial: Trial, *, is_torch_module: bool) -> Scale | None:
     """Return the means and deviations that convert a regression model's outputs to the target's unit.
 
     Return None for other tasks, and if the model is to learn the target without standardisation.
@@ -28,50 +32,56 @@ def choose_output_scale(plan: Plan, *, is_torch_module: bool) -> Scale | None:
     Raises:
         ValueError: the option `scale_target`, or the model of `start_from`, does not fit the other options.
     """
-    options = plan.options
-    if plan.schema.task != "regression":
-        plan.refuse({"scale_target"}, f"on the task {plan.schema.task}")
+    options = trial.options
+    if trial.schema.task != "regression":
+        trial.refuse({"scale_target"}, f"on the task {trial.schema.task}")
         return None
 
     # 1. A resumed run keeps its guess.
-    stored = plan.decisions.model_arguments
+    stored = trial.stored
     if "scale" in stored and options.scale_target is None and not options.script:
         stored_scale: Scale | None = stored["scale"]
         return stored_scale
 
     # 2. The model of `start_from` keeps the scale that it was trained with.
-    if plan.earlier is not None and plan.earlier.schema.task == "regression":
-        inherited_scale: Scale | None = plan.earlier.scale
-        _check_inherited_scale(plan, inherited_scale, is_torch_module=is_torch_module)
+    if trial.earlier is not None and trial.earlier.task == "regression":
+        inherited_scale: Scale | None = trial.earlier.scale
+        _check_inherited_scale(trial, inherited_scale, is_torch_module=is_torch_module)
         return inherited_scale
 
     # 3. A new model learns a standardised target, unless an option rules that out.
     if options.scale_target:
-        _require_scalable_target(plan)
-    if options.scale_target is False or custom_training_option(plan) or plan.is_raw:
+        _require_scalable_target(trial)
+    if options.scale_target is False or custom_training_option(trial) or trial.is_raw:
         return None
-    return target_mean_and_deviation(plan.schema)
+    return target_mean_and_deviation(trial.schema)
 
 
-def may_guess_from_outputs(plan: Plan) -> bool:
+def scale_argument(trial: Trial, *, is_torch_module: bool) -> Arguments:
+    """Return `{"scale": [means, deviations]}` if the model learns a standardised target, or else `{}`."""
+    scale = choose_output_scale(trial, is_torch_module=is_torch_module)
+    return {} if scale is None else {"scale": scale}
+
+
+def may_guess_from_outputs(trial: Trial) -> bool:
     """Return True if a model's outputs may decide whether the regression target is standardised.
 
     They may not if the option `scale_target`, the model of `start_from` or a resumed run has settled it.
     """
-    inherits_scale = plan.earlier is not None and plan.earlier.schema.task == "regression"
-    return plan.options.scale_target is None and not inherits_scale and plan.decisions.may_examine_model
+    inherits_scale = trial.earlier is not None and trial.earlier.task == "regression"
+    return trial.options.scale_target is None and not inherits_scale and trial.may_examine_model
 
 
-def custom_training_option(plan: Plan) -> str | None:
+def custom_training_option(trial: Trial) -> str | None:
     """Return the option through which the user's code sees the model's outputs: "script", "fit" or "loss".
 
     Return None if RoleML's own loop trains with the default loss, "mse", "mae" or "huber".
     """
-    if plan.options.script:
+    if trial.options.script:
         return "script"
-    if plan.options.fit:
+    if trial.options.fit:
         return "fit"
-    if plan.options.loss not in _DIFFERENCE_LOSSES:
+    if trial.options.loss not in _DIFFERENCE_LOSSES:
         return "loss"
     return None
 
@@ -81,7 +91,7 @@ def target_mean_and_deviation(schema: Schema) -> Scale:
     return [list(schema.target_mean), [deviation or 1.0 for deviation in schema.target_std]]
 
 
-def _check_inherited_scale(plan: Plan, scale: Scale | None, *, is_torch_module: bool) -> None:
+def _check_inherited_scale(trial: Trial, scale: Scale | None, *, is_torch_module: bool) -> None:
     """Raise ValueError if the options contradict the target scaling of the saved model in `start_from`.
 
     `scale` is None if that model was trained without standardising the target.
@@ -89,15 +99,15 @@ def _check_inherited_scale(plan: Plan, scale: Scale | None, *, is_torch_module: 
     learnt = "has learnt the real numbers"
     if scale:
         learnt = "has learnt standardised numbers"
-    if plan.options.scale_target not in (None, bool(scale)):
+    if trial.options.scale_target not in (None, bool(scale)):
         raise option_error(
             "scale_target", f"does not fit the model of 'start_from', which {learnt}; remove it"
         )
     conflicting_option = None
-    if plan.is_raw:
+    if trial.is_raw:
         conflicting_option = "raw"
-    elif plan.options.script or not is_torch_module:
-        conflicting_option = custom_training_option(plan)
+    elif trial.options.script or not is_torch_module:
+        conflicting_option = custom_training_option(trial)
     if scale and conflicting_option:
         raise option_error(
             "start_from",
@@ -106,12 +116,12 @@ def _check_inherited_scale(plan: Plan, scale: Scale | None, *, is_torch_module: 
         )
 
 
-def _require_scalable_target(plan: Plan) -> None:
+def _require_scalable_target(trial: Trial) -> None:
     """Raise ValueError if `scale_target` cannot work: with custom training code, or without preprocessing."""
-    option = custom_training_option(plan)
+    option = custom_training_option(trial)
     if option:
         raise option_error(
             "scale_target", f"does not fit {option!r}, which gets the real numbers; remove one of them"
         )
-    if plan.is_raw:
+    if trial.is_raw:
         raise option_error("scale_target", "has no effect on raw batches; scale the target in the dataset")

@@ -9,10 +9,9 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.experiments.short_form.architecture import architecture_of, used_features
-from roleml.experiments.short_form.input_scaling import measure_inputs, standardised_columns
-from roleml.experiments.short_form.plan import Plan
-from roleml.library.architectures import ClientNames, Hierarchy, Local, Pooled, Server
+from roleml.library.conductor.clients import ClientNames
+from roleml.library.frameworks.input_scaling import measure_inputs, standardised_columns
+from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import as_labels
 from roleml.library.models.consensus import is_least_squares, is_logistic
 
@@ -25,80 +24,73 @@ _BLURRING = frozenset({"noise", "selection"})
 _UNEQUAL_SHARES = 2
 
 
-def consensus_argument(plan: Plan, estimator: Any, steps: Callable[[Any], Any] | None) -> dict[str, Any]:
+def consensus_argument(trial: Trial, estimator: Any, steps: Callable[[Any], Any] | None) -> dict[str, Any]:
     """Return the argument `consensus` of an estimator's model, or `{}` if it trains in its own way.
 
     `steps` is the preprocessing of the estimator's pipeline, if it has one.
     """
-    if plan.options.fit or plan.options.script:
+    if trial.options.fit or trial.options.script:
         return {}
-    trains_alone = isinstance(architecture_of(plan), Local | Pooled)
-    keeps_its_own_fit = trains_alone or not plan.decisions.allows_rule("consensus")
+    trains_alone = trial.rounds.trains_alone
+    keeps_its_own_fit = trains_alone or not trial.allows_rule("consensus")
     if not is_least_squares(estimator) and (keeps_its_own_fit or not is_logistic(estimator)):
         return {}
     if trains_alone:
         return {"consensus": {"clients": 1}}
-    consensus: dict[str, Any] = {"clients": _count_clients(plan), "corrects": _takes_mean_of_all(plan)}
-    if _BLURRING.isdisjoint(dict(used_features(plan))):
-        consensus |= {"inputs": _input_scale(plan, steps), "rows": plan.schema.samples}
+    takes_mean_of_all = trial.rounds.takes_one_mean and trial.rounds.features <= _KEEPING_THE_MEAN
+    consensus: dict[str, Any] = {"clients": _count_clients(trial), "corrects": takes_mean_of_all}
+    if _BLURRING.isdisjoint(trial.rounds.features):
+        consensus |= {"inputs": _input_scale(trial, steps), "rows": trial.schema.samples}
     else:
         consensus["grows"] = False
-    stored = plan.decisions.model_arguments.get("consensus", {})
+    stored = trial.stored.get("consensus", {})
     return {"consensus": consensus | stored}
 
 
-def class_weight_warnings(plan: Plan, estimator: Any) -> Iterator[str]:
+def class_weight_warnings(trial: Trial, estimator: Any) -> Iterator[str]:
     """Yield a warning if `class_weight="balanced"` may weigh the classes unlike the fit on all rows."""
     is_balanced = is_logistic(estimator) and estimator.class_weight == "balanced"
-    if not is_balanced or isinstance(architecture_of(plan), Local | Pooled):
+    if not is_balanced or trial.rounds.trains_alone:
         return
     text = "class_weight='balanced' counts only each client's own rows; to weigh the classes as in all rows"
-    data = plan.data
+    data = trial.data
     if data is None:
         yield f"{text}, pass a dict"
         return
-    labels = (data.targets.y[data.parts.indices("train", client)] for client in range(plan.clients))
-    counts = np.array([np.bincount(y.ravel(), minlength=plan.schema.outputs) for y in labels if len(y)])
+    labels = (data.targets.y[data.parts.indices("train", client)] for client in range(len(data.clients)))
+    counts = np.array([np.bincount(y.ravel(), minlength=trial.schema.outputs) for y in labels if len(y)])
     shares = counts / counts.sum(axis=1, keepdims=True)
     if (shares.max(axis=0) > _UNEQUAL_SHARES * shares.min(axis=0)).any():
         totals = counts.sum(axis=0)
-        weights = zip(as_labels(plan.schema.classes).tolist(), totals.mean() / totals.clip(1), strict=True)
+        weights = zip(as_labels(trial.schema.classes).tolist(), totals.mean() / totals.clip(1), strict=True)
         entries = ", ".join(f"{label!r}: {weight:.3g}" for label, weight in weights)
         yield f"{text}, write class_weight={{{entries}}}"
 
 
-def _count_clients(plan: Plan) -> int | str:
+def _count_clients(trial: Trial) -> int | str:
     """Return the number of clients that have rows to train on, or its placeholder for real sites."""
-    if plan.data is None:
+    if trial.data is None:
         return ClientNames.COUNT
-    return sum(len(plan.data.parts.indices("train", client)) > 0 for client in range(plan.clients))
-
-
-def _takes_mean_of_all(plan: Plan) -> bool:
-    """Tell whether each round waits for all clients, and ends with the plain mean of their answers."""
-    architecture = architecture_of(plan)
-    has_one_mean = isinstance(architecture, Server) or (
-        isinstance(architecture, Hierarchy) and np.max(architecture.steps) == 1
+    return sum(
+        len(trial.data.parts.indices("train", client)) > 0 for client in range(len(trial.data.clients))
     )
-    return bool(has_one_mean) and dict(used_features(plan)).keys() <= _KEEPING_THE_MEAN
 
 
-def _input_scale(plan: Plan, steps: Callable[[Any], Any] | None) -> list[list[float]] | None:
+def _input_scale(trial: Trial, steps: Callable[[Any], Any] | None) -> list[list[float]] | None:
     """Return the means and deviations of the estimator's inputs, or None if only the sites know them."""
-    if steps is None and plan.schema.inputs:
-        return _scale_of_table(plan)
-    if plan.data is None:
+    if steps is None and trial.schema.inputs:
+        return _scale_of_table(trial)
+    if trial.data is None:
         return None
     with rng_state.seeded("sample"):  # transforms may draw numbers
-        return measure_inputs(plan.data, steps or (lambda x: np.reshape(x, (len(x), -1))))
+        return measure_inputs(trial.data, steps or (lambda x: np.reshape(x, (len(x), -1))))
 
 
-def _scale_of_table(plan: Plan) -> list[list[float]]:
+def _scale_of_table(trial: Trial) -> list[list[float]]:
     """Estimate the means and deviations of a table's encoded rows from its schema, which all sites have."""
-    normalize = plan.reading.get("normalize") if plan.data is None else plan.data.options.normalize
-    standardised = {column.name for column in standardised_columns(plan.schema, normalize)}
+    standardised = {column.name for column in standardised_columns(trial)}
     scales = []
-    for column in plan.schema.inputs:
+    for column in trial.schema.inputs:
         if column.categories:
             share = 1 / column.width
             scale = share, math.sqrt(share * (1 - share))

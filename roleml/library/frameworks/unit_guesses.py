@@ -12,13 +12,12 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.target_scaling import target_mean_and_deviation
 from roleml.library.data.data import Data
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array
+from roleml.library.frameworks.target_scaling import target_mean_and_deviation
+from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import as_array
-from roleml.library.models.elements import build_model
 from roleml.library.models.fields import NamedPair
 
 #: the number of batches on which a module is tried
@@ -35,25 +34,22 @@ _LARGEST_RESULT = 20
 _RANDOM_SAMPLES = 32
 
 
-def predicts_unscaled_target(plan: Plan, model_config: dict[str, Any]) -> bool:
+def predicts_unscaled_target(trial: Trial, model: Any) -> bool:
     """Guess whether a regression model is already trained to predict in the target's own unit.
 
-    The model is built, and run on the first training batches. Its outputs must fit the labels clearly better
+    The model is run on the first training batches. Its outputs must fit the labels clearly better
     than zeros do, and than they would after un-standardising. Without local data, the result is False.
     """
-    if plan.data is None:
+    if trial.data is None or not model.has_scores:
         return False
-    model = build_model(model_config)
-    if not model.has_scores:
-        return False
-    inputs, y = _first_batches(plan.data)
+    inputs, y = _first_batches(trial.data)
     outputs = np.concatenate([as_array(model.scores(x)).reshape(len(x), -1) for x in inputs])
-    if outputs.shape != y.shape or y.shape[1] != len(plan.schema.target_mean):
+    if outputs.shape != y.shape or y.shape[1] != len(trial.schema.target_mean):
         return False
-    return _RegressionLabels(plan.schema, y).is_predicted_by(outputs)
+    return _RegressionLabels(trial.schema, y).is_predicted_by(outputs)
 
 
-def scales_own_outputs(plan: Plan, model: Any) -> bool:
+def scales_own_outputs(trial: Trial, model: Any) -> bool:
     """Guess whether a torch module converts the results of its layers to the target's unit, trained or not.
 
     Examples are reversible instance normalisation (RevIN), a forecaster that adds the last value of its
@@ -63,33 +59,33 @@ def scales_own_outputs(plan: Plan, model: Any) -> bool:
 
     if not model.has_scores:
         return False
-    if plan.data is None:
-        inputs, y = _random_batches(plan)
+    if trial.data is None:
+        inputs, y = _random_batches(trial)
     else:
-        inputs, y = _first_batches(plan.data)
+        inputs, y = _first_batches(trial.data)
     with rng_state.seeded("sample"):
         unit = measure_output_unit(model, inputs)
-    if unit is None or unit.offsets.shape != y.shape or y.shape[1] != len(plan.schema.target_mean):
+    if unit is None or unit.offsets.shape != y.shape or y.shape[1] != len(trial.schema.target_mean):
         return False
-    return _is_conversion_to_target(unit.offsets, unit.factor, _RegressionLabels(plan.schema, y))
+    return _is_conversion_to_target(unit.offsets, unit.factor, _RegressionLabels(trial.schema, y))
 
 
-def takes_standardised_targets(plan: Plan, model_config: dict[str, Any]) -> bool:
+def takes_standardised_targets(trial: Trial, model: Any) -> bool:
     """Try on one batch whether a model of Lightning or Keras, with its own loss, can learn such targets."""
     sample = None
-    if plan.data is None:
-        (x,), y = _random_batches(plan)
+    if trial.data is None:
+        (x,), y = _random_batches(trial)
         if y.shape[1] == 1:
             y = y.ravel()
     else:
-        sample = plan.data.sample(plan.data.options.batch_size)
+        sample = trial.data.sample(trial.data.options.batch_size)
         x, y = sample
-    mean, deviation = map(np.array, target_mean_and_deviation(plan.schema))
+    mean, deviation = map(np.array, target_mean_and_deviation(trial.schema))
     standardised = ((y - mean) / deviation).astype(np.float32)
     batch: Any = x, standardised
     if isinstance(sample, NamedPair):
         batch = NamedPair.of(batch, sample.names)
-    return bool(build_model(model_config).takes_standardised_targets(batch))
+    return bool(model.takes_standardised_targets(batch))
 
 
 def _is_conversion_to_target(offsets: Array, factor: float, target: _RegressionLabels) -> bool:
@@ -149,16 +145,16 @@ def _first_batches(data: Data) -> tuple[list[Any], Array]:
     return [x for x, _ in batches], labels
 
 
-def _random_batches(plan: Plan) -> tuple[list[Any], Array]:
+def _random_batches(trial: Trial) -> tuple[list[Any], Array]:
     """Return one batch of random inputs and regression labels, for a run whose data are on real devices.
 
     Inputs that are not standardised get the target's unit, as the past values of a time series have.
     """
     random = np.random.default_rng(0)
-    mean, deviation = target_mean_and_deviation(plan.schema)
+    mean, deviation = target_mean_and_deviation(trial.schema)
     labels = random.normal(mean, deviation, (_RANDOM_SAMPLES, len(mean)))
-    inputs = random.normal(size=(_RANDOM_SAMPLES, *plan.schema.shape))
-    if not plan.reading.get("normalize", bool(plan.schema.inputs)):
+    inputs = random.normal(size=(_RANDOM_SAMPLES, *trial.schema.shape))
+    if not trial.reading.get("normalize", bool(trial.schema.inputs)):
         inputs = inputs * np.mean(deviation) + np.mean(mean)
     return [inputs.astype(np.float32)], labels
 

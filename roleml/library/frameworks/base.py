@@ -1,0 +1,133 @@
+"""The questions that RoleML asks about a kind of model, with the answers that hold for most kinds."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from roleml.library.frameworks.stored_code import completed, without_objects
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.elements import build_model
+from roleml.shared.importing import as_definition
+
+if TYPE_CHECKING:
+    from roleml.library.data.data import Data
+
+
+class Framework:
+    """A kind of model. Its *wrapper* is the class that gives such a model `train`, `test` and parameters.
+
+    A subclass needs `is_model` and `stored_arguments`, and a row in `table.py`. Its file must not import the
+    framework's package at the top.
+    """
+
+    #: the wrapper's argument that has the user's model, class or function
+    model_key: ClassVar[str] = "module"
+    #: the other arguments that a prediction needs. None of them may name code.
+    stored_arguments: ClassVar[Sequence[str]] = ()
+    #: True if the wrapper passes its argument `arguments` to the user's class or function
+    nests_arguments: ClassVar[bool] = True
+    #: True if the framework's own loop trains the model
+    has_own_loop: ClassVar[bool] = False
+    takes_raw_batches: ClassVar[bool] = False
+    #: True if the noise for records (DP-SGD) may work. The trainer checks the model itself.
+    protects_records: ClassVar[bool] = False
+    #: True if a classifier always has probabilities
+    has_probabilities: ClassVar[bool] = True
+    #: False if a single output may serve both a classification and a regression
+    has_certain_task: ClassVar[bool] = False
+    #: False if a check must not build the model, as that would download it
+    is_built_for_checks: ClassVar[bool] = True
+
+    def __init__(self, wrapper: str) -> None:
+        #: the short or dotted name of the wrapper
+        self.wrapper = wrapper
+
+    def is_model(self, value: Any) -> bool:
+        """Tell whether a value is a built model of this kind, without importing its package."""
+        return False
+
+    def recognises(self, trial: Trial) -> bool:
+        """Tell whether this framework trains the user's model, given the run's options."""
+        return self.is_model(trial.specimen.example)
+
+    def wrap(self, trial: Trial) -> Arguments:
+        """Return the wrapper's arguments. Raise ValueError or TypeError if the data or an option do not fit.
+
+        This may be called for several formats of batches, so it must not train the model.
+        """
+        parameters = inspect.signature(as_definition(self.wrapper)).parameters
+        trial.refuse({*trial.training_arguments, "scale_target"} - parameters.keys(), "on this model")
+        return trial.source_arguments(self.model_key) | trial.task_arguments | trial.training_arguments
+
+    def rehearse(self, trial: Trial, arguments: Arguments) -> Arguments:
+        """Return the further arguments that a short training shows to be needed. It is called once."""
+        return {}
+
+    def build(self, arguments: Arguments) -> Any:
+        """Construct the wrapper, and leave the random generators as they were."""
+        return build_model({"class": self.wrapper, "constructor_args": arguments})
+
+    def takes_instance(self, arguments: Mapping[str, Any], instance: Any) -> bool:
+        """Tell whether the wrapper may get a model that was built outside of it: see `Instance`."""
+        return True
+
+    def alone(self, arguments: Arguments) -> Arguments:
+        """Return the arguments of the same model for a client that trains alone, as a baseline does."""
+        return arguments
+
+    def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
+        """Yield warnings about the built wrapper `model`. `sample` has the data on this machine, if any."""
+        return iter(())
+
+    def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:
+        """Yield the summary's notes on what RoleML has guessed about the model."""
+        return iter(())
+
+    def describe_training(
+        self, trial: Trial, arguments: Arguments, model: Any, batches: str
+    ) -> Iterator[str]:
+        """Yield the summary's phrases about the optimiser, the `batches` and the loss."""
+        if self.has_own_loop:
+            yield from (model.describe_training(), batches)
+            return
+        optimizer: Any = getattr(model, "optimizer", None)
+        if hasattr(optimizer, "defaults") and (not trial.options.fit or trial.rounds.fit_takes_optimizer):
+            rate = "a schedule" if trial.rounds.has_lr_schedule else f"lr {optimizer.defaults.get('lr')}"
+            yield f"{type(optimizer).__name__} with {rate}"
+        yield batches
+        loss = getattr(model, "criterion", None)
+        if loss is not None and "failure" not in self.findings(arguments):
+            yield getattr(loss, "__name__", type(loss).__name__)
+
+    def findings(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return what was unusual in the model's trial, such as `{"accuracy": False}`: see `probe_module`."""
+        return {}
+
+    def store(self, arguments: Arguments) -> dict[str, Any]:
+        """Return the `arguments` for `predictor.json`, and any further facts that `restore` needs."""
+        if "arguments" in arguments:
+            arguments = {**arguments, "arguments": without_objects(arguments["arguments"])}
+        return {"arguments": arguments}
+
+    def needed_code(self, saved: Mapping[str, Any]) -> str | None:
+        """Return the name of a stored model, if it is code that the caller has to pass again."""
+        name = saved["arguments"].get(self.model_key)
+        return None if name is None else str(name)
+
+    def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
+        """Return the arguments for a result of `store`. Only the caller's values may name code."""
+        arguments = {name: each for name, each in saved["arguments"].items() if name in self.stored_arguments}
+        if self.is_model(model):
+            arguments.pop("arguments", None)
+        arguments["arguments"] = completed(arguments.get("arguments") or {}, model_args)
+        return {**arguments, self.model_key: model}
+
+    def has_other_frozen_weights(self, saved: Mapping[str, Any], model: Any, restored: Any) -> bool:
+        """Tell whether the caller's `model`, wrapped as `restored`, differs in its unsaved weights."""
+        return False
+
+    def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
+        """Return the options that a test of a stored model refuses, and the end of "... has no effect"."""
+        return {"loss", "evaluate"} - arguments.keys(), "on this model"

@@ -1,0 +1,149 @@
+"""Estimators and pipelines of scikit-learn."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import math
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from roleml.library.data.data import Data
+from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.input_scaling import measure_inputs
+from roleml.library.frameworks.stored_code import MissingCodeError
+from roleml.library.frameworks.target_scaling import (
+    scale_argument,
+)
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.elements import is_instance_by_name
+from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
+from roleml.shared.named import as_named, as_plain, with_objects
+
+_ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)?([A-Z]\w+)")
+
+
+class ScikitLearn(Framework):
+    model_key = "estimator"
+    stored_arguments = "arguments features task outputs scale classes standard seed".split()
+    has_certain_task = True
+
+    def is_model(self, value: Any) -> bool:
+        return is_instance_by_name(value, "sklearn.base", "BaseEstimator")
+
+    def wrap(self, trial: Trial) -> Arguments:
+        from roleml.library.frameworks.linear_models import consensus_argument  # needs scikit-learn
+
+        example = trial.specimen.example
+        arguments = trial.source_arguments(self.model_key)
+        training = dict(trial.training_arguments)
+        if "lr" in training and trial.is_factory and "lr" in inspect.signature(trial.definition).parameters:
+            arguments.setdefault("arguments", {})["lr"] = training.pop("lr")
+        unused = training.keys() - {"fit", "evaluate"}
+        if not trial.options.fit:
+            unused.add("local_steps")
+        trial.refuse(unused, "on an estimator, which has its own arguments")
+        trial.refuse_texts()
+        arguments["features"] = math.prod(trial.schema.shape)
+        if trial.schema.task == "classification":
+            arguments["classes"] = list(trial.schema.classes)
+        steps = None
+        if is_instance_by_name(example, "sklearn.pipeline", "Pipeline"):
+            steps, pipeline_arguments = _fit_pipeline_steps(trial, example)
+            arguments |= pipeline_arguments
+        if _is_fitted(example) and trial.options.scale_target:
+            raise option_error(
+                "scale_target", "does not fit an estimator that has learnt the real numbers; remove it"
+            )
+        scale = scale_argument(trial, is_torch_module=False)  # a fitted estimator keeps its own outputs
+        arguments |= consensus_argument(trial, _final_step(example), steps)
+        return arguments | trial.task_arguments | scale | training
+
+    def alone(self, arguments: Arguments) -> Arguments:
+        return {**arguments, "consensus": {"clients": 1}} if "consensus" in arguments else arguments
+
+    def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
+        from roleml.library.frameworks.linear_models import class_weight_warnings  # needs scikit-learn
+
+        return class_weight_warnings(trial, model.estimator)
+
+    def store(self, arguments: Arguments) -> dict[str, Any]:
+        saved = super().store(dict(arguments))
+        given = with_objects(arguments.get(self.model_key))
+        if not self.is_model(given):
+            return saved
+        if _is_fitted(given):  # it has learnt the real numbers
+            saved["arguments"].pop("scale", None)
+        class_name = as_named(type(given))
+        if _ESTIMATOR.fullmatch(class_name):
+            options = as_plain(given.get_params() | {"class_weight": None, "random_state": None})
+            options = {name: each for name, each in options.items() if each is not None}
+            saved["arguments"] |= {self.model_key: class_name, "arguments": options}
+        return {**saved, "unfitted": not _is_fitted(given)}
+
+    def needed_code(self, saved: Mapping[str, Any]) -> str | None:
+        name = super().needed_code(saved)
+        return None if name and _ESTIMATOR.fullmatch(name) else name
+
+    def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
+        if model is None:
+            model = _estimator_class(saved["arguments"][self.model_key])
+        elif saved.get("unfitted"):
+            saved = {"arguments": {**saved["arguments"], "arguments": {}}}
+            if self.is_model(as_definition(model)):  # it may be fitted by now
+                model = sys.modules["sklearn.base"].clone(as_definition(model))
+        return super().restore(saved, model, model_args)
+
+
+def _final_step(estimator: Any) -> Any:
+    return estimator[-1] if hasattr(estimator, "steps") else estimator
+
+
+def _is_fitted(estimator: Any) -> bool:
+    return hasattr(_final_step(estimator), "n_features_in_")
+
+
+def _estimator_class(name: str) -> Any:
+    parts = _ESTIMATOR.fullmatch(name)
+    found = parts and getattr(importlib.import_module(parts[1]), parts[2], None)
+    if not hasattr(found, "get_params"):
+        raise MissingCodeError("model", name)
+    return found
+
+
+def _fit_pipeline_steps(trial: Trial, pipeline: Any) -> tuple[Callable[[Any], Any], Arguments]:
+    """Return the preprocessing of a scikit-learn pipeline, and the arguments that give it to all clients.
+
+    These are a `seed`, and as `standard` the means and deviations for its scalers. Like those of a table,
+    they are measured on the training samples of all clients.
+    """
+    from roleml.library.models.pipelines import Steps  # needs scikit-learn
+
+    scales = []
+    data = trial.data
+
+    def measure(earlier_steps: Callable[[Any], Any]) -> Any:
+        """Record and return the means and deviations of the training inputs after `earlier_steps`."""
+        if data is None:
+            raise option_error(
+                "model",
+                "has a step that needs the means of all devices; remove it, and add 'normalize: true'",
+            )
+        scales.append(measure_inputs(data, earlier_steps))
+        return scales[-1]
+
+    if (
+        trial.schema.inputs
+        and "normalize" not in trial.reading
+        and not isinstance(with_objects(trial.options.data), Data)
+    ):
+        raise option_error(
+            "model",
+            "makes a pipeline; add 'normalize: false', so that its steps get the numbers of the table",
+        )
+    seed = trial.seed
+    steps = Steps(pipeline, math.prod(trial.schema.shape), seed, measure)
+    return steps, {"standard": scales, "seed": seed}

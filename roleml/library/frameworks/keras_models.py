@@ -1,0 +1,175 @@
+"""Models of Keras 3, which Keras's own `fit` trains."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cache
+from typing import Any
+
+from roleml.library.data.data import Data, not_warning
+from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.input_scaling import double_scaling_warnings
+from roleml.library.frameworks.obstacles import obstacle_to_keras
+from roleml.library.frameworks.own_loops import scale_for_own_loop
+from roleml.library.frameworks.remarks import label_warnings
+from roleml.library.frameworks.stored_code import is_plain_name
+from roleml.library.frameworks.target_scaling import (
+    choose_output_scale,
+    may_guess_from_outputs,
+)
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.arrays import are_distributions
+from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.frameworks import is_keras_model
+from roleml.library.models.keras import KerasModel, layers_of
+from roleml.library.models.keras_copies import Blueprint, numbered_metrics
+from roleml.library.models.keras_outputs import split_scale
+from roleml.shared.errors import option_error
+from roleml.shared.named import for_pickling
+
+#: Keras's own settings for options that only torch's loops have
+_IN_KERAS = {
+    "precision": "call keras.mixed_precision.set_global_policy('mixed_bfloat16') before you build it",
+    "accumulate": "give its optimiser 'gradient_accumulation_steps'",
+    "max_grad_norm": "give its optimiser 'global_clipnorm'",
+}
+
+
+class Keras(Framework):
+    stored_arguments = "arguments shape dtype task outputs scale loss one_class adapted".split()
+    has_own_loop = True
+
+    def is_model(self, value: Any) -> bool:
+        return is_keras_model(value)
+
+    def recognises(self, trial: Trial) -> bool:
+        if not super().recognises(trial):
+            return False
+        has_other_way = is_instance_by_name(trial.specimen.example, "torch.nn", "Module")
+        return not has_other_way or (not trial.is_raw and obstacle_to_keras(trial) is None)
+
+    def wrap(self, trial: Trial) -> Arguments:
+        _check_options(trial)
+        trial.refuse_texts()
+        specimen = trial.specimen
+        arguments = trial.source_arguments(self.model_key) | {"shape": list(trial.schema.shape)}
+        arguments |= trial.dtype_argument()
+        if trial.is_factory:
+            specimen.second = specimen.second or specimen.build()
+            arguments |= _compare_instances(specimen.first.model, specimen.second.model)
+        else:
+            for_pickling.register(type(specimen.example), Blueprint)  # for workers
+        is_copied = not trial.is_factory or "copies" in arguments
+        if is_copied and trial.allows_rule("adapted") and layers_of(specimen.example, "Normalization"):
+            arguments["adapted"] = True
+        arguments |= trial.task_arguments | trial.training_arguments
+
+        @cache
+        def tried() -> Any:
+            takes_first = trial.is_factory and self.takes_instance(arguments, specimen.first.model)
+            first = {self.model_key: specimen.first} if takes_first else {}
+            return self.build(arguments | first)
+
+        return arguments | _label_arguments(trial, tried) | _scale_arguments(trial, tried)
+
+    def takes_instance(self, arguments: Mapping[str, Any], instance: Any) -> bool:
+        return "device" not in arguments  # Keras cannot move a model that is built
+
+    def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
+        yield from label_warnings(trial, model)
+        if sample is not None:
+            yield from _rescaling_warnings(sample, model)
+        yield from double_scaling_warnings(trial, _constants_of(model.network))
+
+    def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
+        arguments = super().restore(saved, model, model_args)
+        if not is_plain_name(arguments.get("loss")):
+            del arguments["loss"]
+        return arguments
+
+    def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
+        return (), ""
+
+
+def _compare_instances(first: Any, second: Any) -> Arguments:
+    """Return the argument `copies` or `metric_names`, given two results of the user's function."""
+    if second is first or set(map(id, second.weights)) & set(map(id, first.weights)):
+        return {"copies": True}
+    names = [{metric.name for metric in numbered_metrics(model)} for model in (first, second)]
+    chosen = sorted(names[0] & names[1])  # Keras never gives a number twice
+    return {"metric_names": chosen} if chosen else {}
+
+
+def _check_options(trial: Trial) -> None:
+    """Raise ValueError for an option with which Keras cannot train a model."""
+    for name in sorted(trial.given.keys() & _IN_KERAS):
+        raise option_error(name, f"has no effect on a Keras model; {_IN_KERAS[name]}")
+    if trial.options.of == "records":
+        raise option_error(
+            "of", "is records, which needs torch's hooks, and a Keras model has none; protect whole clients"
+        )
+    algorithm = trial.rounds.algorithm_with_hooks
+    if algorithm:
+        raise option_error(
+            "algorithm",
+            f"is {algorithm}, which needs torch's hooks, and a Keras model has none; use fedavg or fedadam, "
+            "or the torch backend",
+        )
+    obstacle = obstacle_to_keras(trial)
+    if obstacle:
+        raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
+
+
+def _label_arguments(trial: Trial, tried: Callable[[], Any]) -> dict[str, bool]:
+    """Return the argument `one_class` for a Keras model whose vectors of labels may be one-hot, or `{}`."""
+    stored = trial.stored
+    if stored:
+        return {name: stored[name] for name in stored.keys() & {"one_class"}}
+    if trial.schema.task == "classification" or trial.schema.outputs < 2:
+        return {}
+    model = tried()
+    if trial.schema.task == "regression":  # soft labels, whose classes only matter for scores such as f1
+        return {"one_class": True} if model.predicts_one_class and trial.options.scores else {}
+    if not model.predicts_one_class and (trial.options.task or not model.ends_with_softmax):
+        return {}
+    if trial.data is None:
+        return {"one_class": True}
+    labels = trial.data.targets.y[trial.data.indices("train")]
+    return {"one_class": are_distributions(labels.reshape(-1, labels.shape[-1]))}
+
+
+def _rescaling_warnings(data: Data, model: KerasModel) -> Iterator[str]:
+    """Yield a warning if a Keras model divides pixels by 255 that are from 0 to 1 already."""
+    scales = [layer.scale for layer in layers_of(model.network, "Rescaling")]
+    if not any(isinstance(scale, float) and scale < 0.01 for scale in scales):
+        return
+    with not_warning(data.warnings):
+        samples = data.sample(data.options.batch_size)[0]
+    if samples.max() <= 1 or data.schema.mean:
+        yield (
+            "the samples are scaled already, and the model's layer Rescaling shrinks them again; remove "
+            "that layer, or pass arrays of floats from 0 to 255"
+        )
+
+
+def _scale_arguments(trial: Trial, tried: Callable[[], Any]) -> Arguments:
+    """Return the argument `scale` if the model learns a standardised target, or `{}`."""
+    if trial.schema.task != "regression":
+        return {}
+    example = trial.specimen.example
+    scale = choose_output_scale(trial, is_torch_module=False)
+    own_scale = split_scale(example)[1]  # the result of an earlier run has one
+    if own_scale is not None:
+        trial.refuse({"fit", "scale_target"}, "on a Keras model that has learnt standardised numbers")
+    is_guess = own_scale is None and may_guess_from_outputs(trial)
+    is_compiled = getattr(example, "optimizer", None) is not None
+    return scale_for_own_loop(
+        trial, own_scale or scale, is_guess=is_guess, is_complete=is_compiled, tried=lambda _: tried()
+    )
+
+
+def _constants_of(network: Any) -> Iterator[Any]:
+    """Yield the means and deviations with which a Keras model standardises its inputs."""
+    for layer in layers_of(network, "Normalization"):
+        if layer.built and not layer.invert:
+            yield from (layer.mean, layer.variance**0.5)

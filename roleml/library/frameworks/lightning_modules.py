@@ -1,0 +1,65 @@
+"""Modules of Lightning, which its own `Trainer` trains."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from roleml.library.frameworks.obstacles import has_training_step, obstacle_to_lightning
+from roleml.library.frameworks.own_loops import scale_for_own_loop
+from roleml.library.frameworks.target_scaling import (
+    choose_output_scale,
+    may_guess_from_outputs,
+)
+from roleml.library.frameworks.torch_modules import Torch
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.frameworks.unit_guesses import (
+    scales_own_outputs,
+)
+from roleml.library.models.arrays import are_distributions
+from roleml.library.models.frameworks import overrides_hook
+
+
+class Lightning(Torch):
+    stored_arguments = (
+        "arguments shape dtype task outputs scale skip_frozen seed ignore_index trial max_epochs".split()
+    )
+    has_own_loop = True
+
+    def recognises(self, trial: Trial) -> bool:
+        module = trial.specimen.example
+        return has_training_step(trial, module) and obstacle_to_lightning(trial, module) is None
+
+    def wrap(self, trial: Trial) -> Arguments:
+        max_epochs = trial.stored.get("max_epochs") or trial.rounds.total_epochs
+        arguments, unscaled = self._module_arguments(trial, {"max_epochs": max_epochs})
+        arguments |= trial.training_arguments
+        if trial.sample_arguments is not None or trial.schema.task != "regression":
+            return arguments
+        is_guess = may_guess_from_outputs(trial)
+        scale = scale_for_own_loop(
+            trial,
+            choose_output_scale(trial, is_torch_module=True),
+            is_guess=is_guess,
+            is_complete=overrides_hook(trial.specimen.example, "configure_optimizers"),
+            tried=lambda scale: (
+                self._throwaway(trial, {**arguments, "scale": scale}) if scale else unscaled()
+            ),
+        )
+        if is_guess and scale.keys() == {"scale"} and scales_own_outputs(trial, unscaled()):
+            return arguments
+        return arguments | scale
+
+    def _try_batch(self, trial: Trial, arguments: Arguments) -> tuple[Arguments, Any]:
+        findings, model = super()._try_batch(trial, arguments)
+        data = trial.data
+        assert data is not None
+        has_cross_entropy = model.try_steps(arguments["sample"])
+        if has_cross_entropy and are_distributions(data.targets.y[data.indices("train")]):
+            with_softmax = self._throwaway(trial, {**arguments, "loss": "cross-entropy"})
+            if with_softmax.predicts_one_class:
+                return {**with_softmax.findings, "loss": "cross-entropy"}, with_softmax
+        return findings, model
+
+    def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
+        return {"loss"}, "on a LightningModule, whose steps compute the loss"

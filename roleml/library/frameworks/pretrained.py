@@ -1,0 +1,49 @@
+"""Pretrained models of Hugging Face, which are fine-tuned with adapters."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.frameworks import is_keras_model
+from roleml.shared.errors import option_error
+
+
+class Pretrained(Framework):
+    stored_arguments = "name task outputs rank layers max_tokens dtype images".split()
+    nests_arguments = False
+    has_certain_task = True
+    is_built_for_checks = False
+
+    def recognises(self, trial: Trial) -> bool:
+        model = trial.definition
+        if isinstance(model, str):
+            return True
+        return trial.has_texts and not hasattr(model, "get_params") and not is_keras_model(model)
+
+    def wrap(self, trial: Trial) -> Arguments:
+        source: Arguments = {"module": trial.options.model}
+        if isinstance(trial.definition, str):
+            source = {"name": trial.definition}
+        if len(trial.schema.shape) == 3:
+            trial.refuse({"normalize"}, "on a pretrained model, which scales images as in its own training")
+            source["images"] = True
+        elif not trial.has_texts:
+            raise option_error(
+                "model",
+                f"is {trial.options.model}, and a pretrained model needs images or texts; name their "
+                "column as 'files' or 'text'",
+            )
+        trial.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
+        return source | trial.task_arguments | trial.training_arguments | dict(trial.options.model_args or {})
+
+    def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
+        arguments = {name: each for name, each in saved["arguments"].items() if name in self.stored_arguments}
+        if "name" in arguments and isinstance(model, str | os.PathLike):
+            arguments["name"] = os.fspath(model)
+        elif model is not None:
+            arguments[self.model_key] = model
+        return arguments | dict(model_args)

@@ -1,0 +1,95 @@
+"""Notes and warnings about a model's outputs and labels, which hold for several frameworks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from roleml.library.data.data import Data, not_warning
+from roleml.library.data.strings import some
+from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.target_scaling import (
+    custom_training_option,
+)
+from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.arrays import are_distributions
+
+
+def target_scaling_notes(
+    trial: Trial, framework: Framework, arguments: Arguments, model: Any
+) -> Iterator[str]:
+    """Yield a note on whether a regression's target is standardised, if the user left that to RoleML."""
+    scales = getattr(model, "scales_target", None)
+    if scales is None or trial.schema.task != "regression" or trial.options.scale_target is not None:
+        return
+    if scales and framework.has_own_loop:
+        yield (
+            "the model learns standardised numbers, so the metrics of its training are in that unit, "
+            "unlike its tests and predictions; else write 'scale_target: false'"
+        )
+    if framework.has_own_loop or trial.is_raw or trial.earlier is not None:
+        return
+    if scales:
+        yield (
+            "the model learns standardised numbers, and its outputs are converted back; if it is trained "
+            "already, or scales its own outputs, write 'scale_target: false'"
+        )
+    elif "scale" not in arguments and not custom_training_option(trial):
+        yield (
+            "the model predicts the target already, or scales its own outputs, so RoleML does not scale "
+            "them; otherwise write 'scale_target: true'"
+        )
+
+
+def guess_notes(trial: Trial, framework: Framework, arguments: Arguments, model: Any) -> Iterator[str]:
+    """Yield notes on the arguments that RoleML has filled in, and on how it reads the model's outputs."""
+    written = {*(trial.options.model_args or ()), "lr"}
+    sizes = [
+        f"{name}={size}" for name, size in (arguments.get("arguments") or {}).items() if name not in written
+    ]
+    if sizes:
+        yield f"the model is made with {', '.join(sizes)}; else set 'model_args'"
+    if getattr(model, "predicts_one_class", False):
+        if trial.schema.classes:
+            yield "the labels are one-hot, so the model predicts one class; else set 'task'"
+        else:
+            yield "the model predicts shares, like the labels; else write 'task: classification'"
+        return
+    if _has_one_hot_labels(trial.data):
+        yield (
+            "each sample has one label, and the model may predict several or none; to predict one "
+            "class, write 'loss: cross-entropy' for a torch module, or 'task: classification'"
+        )
+    yield from framework.notes(trial, arguments, model)
+
+
+def _has_one_hot_labels(data: Data | None) -> bool:
+    """Return True if RoleML guessed the task `multilabel` for samples that have one label each."""
+    if data is None or data.options.task or data.schema.task != "multilabel":
+        return False
+    return are_distributions(data.targets.y[data.indices("train")])
+
+
+def label_warnings(trial: Trial, model: Any) -> Iterator[str]:
+    """Yield a warning if integer labels are renumbered although the model has an output for each value.
+
+    For example, the labels 3 and 7 become 0 and 1, which is surprising for a module with 10 outputs.
+    """
+    data = trial.data
+    if data is None or trial.schema.task != "classification":
+        return
+    classes = list(trial.schema.classes)
+    if trial.options.script or trial.earlier or "classes" in trial.given or not model.has_scores:
+        return
+    if not all(map(str.isdecimal, classes)):
+        return
+    largest_label = max(map(int, classes))
+    if largest_label < len(classes):
+        return
+    with not_warning(data.warnings):
+        outputs = model.scores(data.sample(data.options.batch_size)[0]).shape[1:2]
+    if outputs and outputs[0] > largest_label:
+        yield (
+            f"the model has {outputs[0]} outputs, but learns the labels {some(classes)} as the first "
+            f"{len(classes)}; to keep their numbers, list 0 to {outputs[0] - 1} as 'classes'"
+        )
