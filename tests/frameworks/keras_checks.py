@@ -43,6 +43,45 @@ def test_one_client_ends_with_the_weights_of_its_own_fit() -> None:
     assert_same(run.model, fit(model, CLIENTS[0], epochs=6))
 
 
+def averaging() -> Any:
+    return build(optimizer=keras.optimizers.Adam(0.05, use_ema=True, ema_momentum=0.9))
+
+
+def test_a_moving_average_ends_as_in_its_own_fit_also_after_a_resume() -> None:
+    expected = fit(averaging(), CLIENTS[0], epochs=3)
+    assert_same(train_in_order(averaging, CLIENTS[:1]).model, expected)
+    first, second = (KerasModel(averaging, [4], outputs=3, ema_epoch=3) for _ in range(2))
+    batches = list(zip(*(np.split(array, 4) for array in CLIENTS[0]), strict=True))
+    first.train(batches)
+    second.load_state_dict(first.state_dict())
+    second.train(batches)
+    second.train(batches)
+    assert_same(second.network, expected)
+
+
+def test_local_steps_count_accumulated_steps_across_rounds() -> None:
+    model = build(optimizer=keras.optimizers.SGD(0.1, gradient_accumulation_steps=2))
+    assert_same(train_in_order(model, CLIENTS[1:], local_steps=2).model, fit(model, CLIENTS[1], epochs=2))
+
+
+@pytest.mark.parametrize("policy", ["mixed_bfloat16", "mixed_float16"])
+def test_the_global_policy_holds_at_the_clients_across_rounds(policy: str) -> None:
+    keras.mixed_precision.set_global_policy(policy)
+    try:
+        runs = [train_in_order(model, CLIENTS[:1], test=points(20)) for model in (build, build())]
+        expected = fit(build(), CLIENTS[0], epochs=3)
+    finally:
+        keras.mixed_precision.set_global_policy("float32")
+    for run in runs:
+        assert_same(run.model, expected)
+    assert federated.load(runs[0].folder, build).predict(points(20)[0]) == runs[1].predict(points(20)[0])
+
+
+def test_step_options_are_refused_with_the_setting_of_keras() -> None:
+    with pytest.raises(ValueError, match="global_clipnorm"):
+        train_in_order(build, max_grad_norm=1)
+
+
 def test_several_steps_per_execution_lose_no_batch() -> None:
     model = build(steps_per_execution=3)
     assert_same(train_in_order(model, CLIENTS[1:]).model, fit(model, CLIENTS[1], epochs=3))

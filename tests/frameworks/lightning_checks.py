@@ -14,10 +14,14 @@ from sklearn.metrics import f1_score
 from torch.utils.data import DataLoader, TensorDataset
 
 from roleml import federated
+from roleml.experiments.short_form.expansion import complete
 from roleml.federated.training import experiment_of
+from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.models.lightning import LightningModel
 from roleml.library.models.torch.wrapped import ModuleModel
+from roleml.library.trainers.local_testing import restoring_model
+from roleml.messaging.codec import Codec
 from tests.frameworks import lightning_models as mine
 from tests.frameworks.samples import (
     CLIENTS,
@@ -53,6 +57,81 @@ def test_one_client_ends_with_the_weights_of_its_own_fit(cls: Any) -> None:
     module = cls()
     run = train_in_order(module, CLIENTS[:1], epochs=2, test=points(20))
     assert_same(run.model, fit(module, CLIENTS[0], epochs=6))
+
+
+ACROSS_ROUNDS = [
+    mine.OwnWarmUp,
+    mine.AddsGroup,
+    mine.FineTuning,
+    mine.MovingAverage,
+    mine.StochasticAverage,
+    mine.PreparesValidation,
+]
+
+
+@pytest.mark.parametrize("cls", [*ACROSS_ROUNDS, mine.CountingCallback])
+def test_objects_stay_alive_across_rounds_and_tests(cls: Any) -> None:
+    run = train_in_order(cls, CLIENTS[:1], epochs=2, test=points(20))
+    assert_same(run.model, fit(cls(), CLIENTS[0], epochs=6))
+
+
+@pytest.mark.parametrize("cls", ACROSS_ROUNDS)
+def test_a_new_model_continues_from_each_stored_state_across_rounds(cls: Any) -> None:
+    stored = None
+    for _ in range(6):
+        model = LightningModel(module=cls, shape=[4], outputs=3, max_epochs=6)
+        if stored is not None:
+            model.load_state_dict(Codec().decode(stored))
+        model.train(list(loader(CLIENTS[0])))
+        stored = Codec().encode(model.state_dict())
+    assert_same(model.module, fit(cls(), CLIENTS[0], epochs=6))
+
+
+@pytest.mark.parametrize("cls", [mine.CountingCallback, mine.FineTuning, mine.MovingAverage])
+def test_a_validation_measures_the_given_weights_and_changes_nothing_across_rounds(cls: Any) -> None:
+    validating = type("Validating", (cls,), {"validation_step": mine.Validating.validation_step})
+    model = LightningModel(module=validating, shape=[4], outputs=3, max_epochs=4)
+    x, y = map(torch.tensor, points(20))
+    for _ in range(4):
+        model.train(list(loader(CLIENTS[0])))
+        with restoring_model(model):
+            loss = model.test([(x, y)])["loss"]
+        assert loss == pytest.approx(torch.nn.MultiMarginLoss()(model.module.eval()(x), y).item())
+    assert_same(model.module, fit(cls(), CLIENTS[0], epochs=4))
+
+
+def test_a_state_of_an_earlier_release_keeps_its_rule_across_rounds() -> None:
+    model = LightningModel(module=mine.OwnWarmUp, shape=[4], outputs=3, max_epochs=3)
+    model.train([points(8)])
+    state = model.state_dict()
+    released = ("epochs", "counters", "optimizers", "schedulers", "callbacks")
+    state["lightning"]["progress"] = {name: state["lightning"]["progress"][name] for name in released}
+    model.load_state_dict(state)
+    for _ in range(2):
+        model.train([points(8)])
+        assert model.module.warm_up.last_epoch == 1
+
+
+@pytest.mark.parametrize(
+    ("cls", "options", "warning"),
+    [
+        (mine.PlateauOfScore, {}, "lacks 'val_score'"),
+        (mine.StepsAfterValidation, {}, "step after a validation"),
+        (mine.MovingAverage, {"per_round": 1}, "may not get that far"),
+    ],
+)
+def test_what_cannot_work_across_rounds_has_a_warning(
+    cls: Any, options: dict[str, Any], warning: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    train_in_order(cls, rounds=2, validation=points(20), **options)
+    assert warning in caplog.text
+
+
+@pytest.mark.parametrize("cls", [mine.OneCycle, mine.OwnWarmUp, mine.AddsGroup, mine.FineTuning])
+def test_an_old_site_gets_only_the_modules_that_it_trains_rightly(cls: Any) -> None:
+    experiment = experiment_of(model=cls, data=CLIENTS)
+    needs = needed_features(complete(experiment.short, Path()), experiment.short, has_weights=False)
+    assert ("one fit across rounds" in needs) == (cls is not mine.OneCycle)
 
 
 def test_several_clients_equal_a_loop_that_averages() -> None:

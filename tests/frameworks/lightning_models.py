@@ -135,3 +135,85 @@ class SlowBody(Usual):
     def configure_optimizers(self) -> Any:
         body = {"params": self.net[:2].parameters(), "lr": self.rate / 100}
         return torch.optim.SGD([body, {"params": self.net[2].parameters()}], self.rate)
+
+
+class OwnWarmUp(Classifier):
+    def configure_optimizers(self) -> Any:
+        adam = torch.optim.Adam(self.parameters(), 0.05)
+        self.warm_up = torch.optim.lr_scheduler.LambdaLR(adam, lambda step: min(1, step / 15))
+        return adam
+
+    def optimizer_step(self, *arguments: Any, **options: Any) -> None:
+        super().optimizer_step(*arguments, **options)
+        self.warm_up.step()
+
+
+class AddsGroup(Classifier):
+    def __init__(self) -> None:
+        super().__init__()
+        self.net[0].requires_grad_(False)
+
+    def configure_optimizers(self) -> Any:
+        return torch.optim.Adam([weight for weight in self.parameters() if weight.requires_grad], 0.05)
+
+    def on_train_epoch_start(self) -> None:
+        if self.current_epoch == 2:
+            self.net[0].requires_grad_(True)
+            self.trainer.optimizers[0].add_param_group({"params": self.net[0].parameters(), "lr": 0.01})
+
+
+class FineTuning(Classifier):
+    configure_optimizers = AddsGroup.configure_optimizers
+
+    @property
+    def backbone(self) -> Any:
+        return self.net[0]
+
+    def configure_callbacks(self) -> Any:
+        return lightning.pytorch.callbacks.BackboneFinetuning(2)
+
+
+class MovingAverage(Classifier):
+    def configure_callbacks(self) -> Any:
+        return lightning.pytorch.callbacks.WeightAveraging(avg_fn=torch.optim.swa_utils.get_ema_avg_fn(0.9))
+
+
+class StochasticAverage(Classifier):
+    def configure_callbacks(self) -> Any:
+        return lightning.pytorch.callbacks.StochasticWeightAveraging(0.01, 0.5, annealing_epochs=3)
+
+
+class CountingCallback(Classifier):
+    class Shrinking(lightning.Callback):
+        def on_train_start(self, trainer: Any, module: Any) -> None:
+            self.epochs = 0
+
+        def on_train_epoch_end(self, trainer: Any, module: Any) -> None:
+            self.epochs += 1
+
+        def on_train_end(self, trainer: Any, module: Any) -> None:
+            module.net[2].weight.data /= self.epochs
+
+    def configure_callbacks(self) -> Any:
+        return self.Shrinking()
+
+
+class PreparesValidation(WithHooks):
+    def on_fit_start(self) -> None:
+        self.class_weights = torch.ones(3, device=self.device)
+
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log("val_loss", functional.cross_entropy(self(batch[0]), batch[1], self.class_weights))
+
+
+class PlateauOfScore(Validating):
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log("val_score", self(batch[0]).mean())
+
+    def configure_optimizers(self) -> Any:
+        return {**super().configure_optimizers(), "monitor": "val_score"}
+
+
+class StepsAfterValidation(Validating):
+    def on_validation_epoch_end(self) -> None:
+        self.lr_schedulers().step(self.trainer.callback_metrics["val_loss"])

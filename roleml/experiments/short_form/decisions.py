@@ -40,7 +40,7 @@ FORMAT = 1
 _STORED_FIELDS = ("options", "assumed", "model_arguments", "data", "checksum", "seed", "has_first_guesses")
 
 #: the arguments of a model that choose a rule. A run that has begun without one continues without it.
-RULE_ARGUMENTS = ("one_class", "adapted", "consensus")
+RULE_ARGUMENTS = ("one_class", "adapted", "consensus", "policy", "ema_epoch", "keeps_objects")
 #: the arguments of a model that are guesses
 _GUESSED_ARGUMENTS = ("scale", "trial", "changing")
 #: the options on which guesses rest

@@ -131,6 +131,7 @@ def _find_model(plan: Plan) -> Any:
 def _rounds_of(plan: Plan) -> Rounds:
     algorithm = make_algorithm(method_of(plan).algorithm)
     architecture = architecture_of(plan)
+    limits = plan.given.keys() & {"per_round", "enough", "deadline_s", "patience", "max_seconds"}
     return Rounds(
         total_epochs=plan.total_epochs,
         has_lr_schedule=bool(plan.rates),
@@ -139,6 +140,7 @@ def _rounds_of(plan: Plan) -> Rounds:
         features=frozenset(feature for feature, _ in used_features(plan)),
         trains_alone=architecture.round_shape() in ("alone", "pooled"),
         takes_one_mean=architecture.takes_one_mean(),
+        may_miss_epochs=bool(limits) or architecture.round_shape() == "turns",
     )
 
 

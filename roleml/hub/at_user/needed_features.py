@@ -38,6 +38,9 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         or any(map(_has_softmax_for_labels, modules)),
         "numbered metrics": _has_argument(models, (KERAS,), "metric_names"),
         "adapted layers": _has_argument(models, (KERAS,), "adapted"),
+        "dtype policies": _has_argument(models, (KERAS,), "policy"),
+        "one fit across rounds": _has_argument(models, (KERAS,), "ema_epoch")
+        or _has_argument(models, (LIGHTNING,), "keeps_objects"),
         "linear models": _has_argument(models, ("estimator",), "consensus"),
         "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
         "local_steps": any(each.names[-1] == LOCAL_STEPS for each in values_in(config)),

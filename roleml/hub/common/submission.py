@@ -47,6 +47,8 @@ FEATURES = (
     "one-hot scores",
     "numbered metrics",
     "adapted layers",
+    "dtype policies",
+    "one fit across rounds",
     "linear models",
     "merger",
     "schedules",

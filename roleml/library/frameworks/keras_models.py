@@ -22,8 +22,9 @@ from roleml.library.models.arrays import are_distributions
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras import KerasModel, layers_of
-from roleml.library.models.keras_copies import Blueprint, numbered_metrics
+from roleml.library.models.keras_copies import Blueprint, numbered_metrics, policy_for_copies
 from roleml.library.models.keras_outputs import split_scale
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.named import for_pickling
 
@@ -36,7 +37,7 @@ _IN_KERAS = {
 
 
 class Keras(Framework):
-    stored_arguments = "arguments shape dtype task outputs scale loss one_class adapted".split()
+    stored_arguments = "arguments shape dtype task outputs scale loss one_class adapted policy".split()
     has_own_loop = True
 
     def is_model(self, value: Any) -> bool:
@@ -62,7 +63,7 @@ class Keras(Framework):
         is_copied = not trial.is_factory or "copies" in arguments
         if is_copied and trial.allows_rule("adapted") and layers_of(specimen.example, "Normalization"):
             arguments["adapted"] = True
-        arguments |= trial.task_arguments | trial.training_arguments
+        arguments |= trial.task_arguments | trial.training_arguments | _own_training_arguments(trial)
 
         @cache
         def tried() -> Any:
@@ -77,6 +78,7 @@ class Keras(Framework):
 
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         yield from label_warnings(trial, model)
+        yield from model.training_warnings(may_miss_epochs=trial.rounds.may_miss_epochs)
         if sample is not None:
             yield from _rescaling_warnings(sample, model)
         yield from double_scaling_warnings(trial, _constants_of(model.network))
@@ -118,6 +120,20 @@ def _check_options(trial: Trial) -> None:
     obstacle = obstacle_to_keras(trial)
     if obstacle:
         raise option_error("model", f"is a Keras model, which does not work with {obstacle}; remove that")
+
+
+def _own_training_arguments(trial: Trial) -> Arguments:
+    """Return the arguments `policy` and `ema_epoch`, as far as the user's model needs them."""
+    arguments = trial.stored
+    if not arguments:
+        example = trial.specimen.example
+        own = getattr(example, "optimizer", None)
+        uses_ema = getattr(getattr(own, "inner_optimizer", own), "use_ema", False)
+        if trial.options.optimizer is not None:
+            uses_ema = value_at(trial.options.optimizer, "options", "use_ema")
+        ema_epoch = trial.rounds.total_epochs if uses_ema and not trial.options.fit else None
+        arguments = {"policy": policy_for_copies(example), "ema_epoch": ema_epoch}
+    return {name: arguments[name] for name in ("policy", "ema_epoch") if arguments.get(name)}
 
 
 def _label_arguments(trial: Trial, tried: Callable[[], Any]) -> dict[str, bool]:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from roleml.library.data.data import Data
 from roleml.library.frameworks.obstacles import has_training_step, obstacle_to_lightning
 from roleml.library.frameworks.own_loops import scale_for_own_loop
 from roleml.library.frameworks.target_scaling import (
@@ -18,6 +19,7 @@ from roleml.library.frameworks.unit_guesses import (
 )
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.frameworks import overrides_hook
+from roleml.library.models.lightning_hooks import may_keep_training_objects
 
 
 class Lightning(Torch):
@@ -34,6 +36,8 @@ class Lightning(Torch):
         max_epochs = trial.stored.get("max_epochs") or trial.rounds.total_epochs
         arguments, unscaled = self._module_arguments(trial, {"max_epochs": max_epochs})
         arguments |= trial.training_arguments
+        if trial.allows_rule("keeps_objects") and may_keep_training_objects(trial.specimen.example):
+            arguments["keeps_objects"] = True
         if trial.sample_arguments is not None or trial.schema.task != "regression":
             return arguments
         is_guess = may_guess_from_outputs(trial)
@@ -60,6 +64,10 @@ class Lightning(Torch):
             if with_softmax.predicts_one_class:
                 return {**with_softmax.findings, "loss": "cross-entropy"}, with_softmax
         return findings, model
+
+    def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
+        yield from super().warnings(trial, arguments, model, sample)
+        yield from model.training_warnings(may_miss_epochs=trial.rounds.may_miss_epochs)
 
     def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
         return {"loss"}, "on a LightningModule, whose steps compute the loss"

@@ -58,6 +58,8 @@ class Rounds(NamedTuple):
     features: frozenset[str]
     trains_alone: bool
     takes_one_mean: bool
+    #: True if a client may train for fewer than `total_epochs`
+    may_miss_epochs: bool
 
 
 class Inherited(NamedTuple):

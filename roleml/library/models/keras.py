@@ -26,6 +26,7 @@ from roleml.library.models.keras_copies import (
     assign,
     compile_settings_of,
     copy_model,
+    global_policy,
     renumber_metrics,
     values_of,
 )
@@ -79,6 +80,8 @@ class KerasModel:
         metric_names: Sequence[str] = (),
         adapted: bool = False,
         absorbed: bool = False,
+        ema_epoch: int | None = None,
+        policy: str | None = None,
     ) -> None:
         """Build or copy the user's model. If it is not compiled, it gets SGD and the loss of the task.
 
@@ -100,6 +103,9 @@ class KerasModel:
             metric_names: the user's names of metrics that look as if Keras had numbered them.
             adapted: let the layers `Normalization` read their weights again. A copy on JAX ignores them.
             absorbed: the last layer has absorbed the `scale`, as in a result of `unwrapped`.
+            ema_epoch: the epoch after which an optimiser with `use_ema` replaces the weights by their
+                average. By default, it does so after each epoch.
+            policy: the global dtype policy under which the model is built, such as `mixed_bfloat16`.
 
         Raises:
             TypeError, ValueError: the model does not fit the data or these options.
@@ -114,8 +120,11 @@ class KerasModel:
         #: True once Keras's own evaluation has given an accuracy
         self._reports_accuracy = False
         self._has_built_metrics = False
+        self._ema_epoch = ema_epoch
+        self._epochs_done = 0
+        self._policy = policy
         definition = as_definition(module)  # its file may choose the backend
-        with self._in_use():
+        with self._in_use(), global_policy(policy):
             self.network = _build_or_copy(definition, arguments or {}, copies=copies)
             self._moves_channels = _needs_channels_last(self.network, shape)
             blank = np.zeros((2, *shape), dtype)
@@ -304,6 +313,7 @@ class KerasModel:
             return {
                 "variables": values_of(self.network.variables),
                 "optimizer": values_of(self.network.optimizer.variables),
+                "epochs": self._epochs_done,
             }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
@@ -311,6 +321,7 @@ class KerasModel:
         with self._in_use():
             assign(self.network.variables, state_dict["variables"])
             assign(self.network.optimizer.variables, state_dict["optimizer"])
+            self._epochs_done = state_dict.get("epochs", 0)
 
     @contextmanager
     def fixed_statistics(self) -> Iterator[None]:
@@ -340,7 +351,21 @@ class KerasModel:
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}
-            return _scalar_metrics(self.network.fit(batches, shuffle=False, verbose=0))
+            if self._ema_epoch not in (None, self._epochs_done + 1):
+                # each `fit` ends with this method, which replaces the weights by their average
+                vars(optimizer)["finalize_variable_values"] = lambda _: None
+                undo.callback(vars(optimizer).pop, "finalize_variable_values")
+            history = self.network.fit(batches, shuffle=False, verbose=0)
+            self._epochs_done += 1
+            return _scalar_metrics(history)
+
+    def training_warnings(self, *, may_miss_epochs: bool) -> Iterator[str]:
+        """Yield a warning for each setting of the model that a run cannot honour."""
+        if may_miss_epochs and self._ema_epoch is not None:
+            yield (
+                f"use_ema replaces the weights after a client's epoch {self._ema_epoch}, and clients of "
+                "this run may not get that far; set 'ema_overwrite_frequency' to replace them earlier"
+            )
 
     def count_step_batches(self) -> int:
         """Return the number of batches for one step of the optimiser."""
@@ -452,7 +477,7 @@ class KerasModel:
             if self._scale is None or network is self._predicting:
                 return network
             try:
-                with rng_state.preserved():
+                with rng_state.preserved(), global_policy(self._policy):
                     copied = copy_model(network)
             except ValueError:  # Keras cannot rebuild the user's class
                 return self._predicting

@@ -11,8 +11,9 @@ import itertools
 import os
 import re
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from types import FunctionType
 from typing import Any
 
@@ -57,6 +58,32 @@ class Blueprint:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return rebuild, self._arguments
+
+
+@contextmanager
+def global_policy(name: str | None) -> Iterator[None]:
+    """Set Keras's dtype policy within the context, unless `name` is None. Each thread has its own policy."""
+    import keras
+
+    before = keras.config.dtype_policy()
+    keras.config.set_dtype_policy(name or before)
+    try:
+        yield
+    finally:
+        keras.config.set_dtype_policy(before)
+
+
+def policy_for_copies(model: Any) -> str | None:
+    """Return the global dtype policy under which the user has built a model, or None for the usual one."""
+    import keras
+
+    layers = [
+        part for part in contents_of(model) if issubclass(type(part), keras.Layer) and part is not model
+    ]
+    in_use = {layer.dtype_policy.name for layer in layers or [model]} - {"float32"}
+    # the user may have set another policy since she has built the model
+    candidates = (keras.config.dtype_policy().name, model.dtype_policy.name)
+    return next((name for name in candidates if name in in_use), None)
 
 
 def with_first_names(model: Any, build: Callable[[], Any]) -> Any:

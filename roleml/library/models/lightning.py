@@ -1,7 +1,6 @@
 """A `LightningModule` as a model, which Lightning's own `Trainer` trains and evaluates.
 
-Each epoch has a new `Trainer`. It continues with the optimisers, schedulers and counters of the previous one,
-so a client's epochs add up to one call of `Trainer.fit`.
+A client's epochs add up to one call of `Trainer.fit`: see `ClientFit`.
 """
 
 from __future__ import annotations
@@ -9,6 +8,7 @@ from __future__ import annotations
 import logging
 import math
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial
@@ -17,6 +17,7 @@ from typing import Any
 import torch
 from torch import nn
 from torch.optim import Optimizer
+from torch.optim.lr_scheduler import LRScheduler
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
@@ -25,18 +26,26 @@ from roleml.library.models.arrays import leaves
 from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.frameworks import lightning_package_of, overrides_hook
+from roleml.library.models.lightning_hooks import (
+    END_HOOKS,
+    START_HOOKS,
+    any_callback_has,
+    evaluation_uses_optimizers,
+    steps_in_evaluation,
+)
 from roleml.library.models.observed import MetricSums, Observe, is_read_on_demand
 from roleml.library.models.optimizers import BASE_LR, STEP_OPTIONS, options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
-from roleml.library.models.torch.batches import BroadcastWatch
+from roleml.library.models.torch.batches import BroadcastWatch, read_numbers
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.devices import move
+from roleml.library.models.torch.lightning_fit import ClientFit, held_objects
 from roleml.library.models.torch.lightning_trainer import (
+    callbacks_for_evaluation,
+    load_callback_states,
     new_trainer,
-    progress_of,
+    own_callbacks,
     replaced_hooks,
-    restore_counters,
-    restore_optimizers,
     skip,
 )
 from roleml.library.models.torch.normalisation import has_fixed_buffers
@@ -79,6 +88,7 @@ class LightningModel(ModuleModel):
         lr: float | None = None,
         copies: bool = False,
         absorbed: bool = False,
+        keeps_objects: bool = False,
         **options: Any,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """Build or copy the user's module, and call its `setup`. `ModuleModel` has the other arguments.
@@ -90,6 +100,8 @@ class LightningModel(ModuleModel):
             optimizer: replaces `configure_optimizers`.
             lr: replaces the highest rate and the schedulers of `configure_optimizers`.
             absorbed: the last layer has absorbed the `scale`, as in a result of `unwrapped`.
+            keeps_objects: marks a module that needs the same optimisers and callbacks in all epochs. All
+                modules get them, but a site of an earlier release must refuse such a module.
         """
         network: Any = build_or_copy_module(module, arguments or {}, copies=copies)
         if lightning_package_of(network) is None:
@@ -97,8 +109,7 @@ class LightningModel(ModuleModel):
         self._network = network
         self._max_epochs = max_epochs
         self._lr = lr
-        self._progress: dict[str, Any] = {}
-        self._has_started = False
+        self._client_fit = ClientFit(network, max_epochs)
         self._step_hooks: list[StepHooks] = []
         self._replacements: dict[str, Any] = {}
         if optimizer is not None or not overrides_hook(network, "configure_optimizers"):
@@ -205,6 +216,21 @@ class LightningModel(ModuleModel):
             )
         return bool(watch.has_cross_entropy)
 
+    def training_warnings(self, *, may_miss_epochs: bool) -> Iterator[str]:
+        """Yield a warning for each part of the module that a run cannot honour."""
+        network = self._network
+        if steps_in_evaluation(network):
+            yield (
+                "clients do not validate while they train, so a scheduler's step after a validation has no "
+                "effect; make that step in on_train_epoch_end"
+            )
+        has_end = any(overrides_hook(network, hook) for hook in END_HOOKS)
+        if may_miss_epochs and (has_end or any_callback_has(own_callbacks(network), END_HOOKS)):
+            yield (
+                f"on_train_end, where weight averaging takes effect, runs after a client's epoch "
+                f"{self._max_epochs}, and clients of this run may not get that far"
+            )
+
     def describe_training(self) -> str:
         """Return a phrase for a run's summary that says which parts of the module train it."""
         if self._replacements:
@@ -225,38 +251,33 @@ class LightningModel(ModuleModel):
         `options` such as `lr` apply to the optimisers in this epoch only.
         """
         network = self._network
-        epoch = self._progress.get("epochs", 0)
+        fit = self._client_fit
         if self._lr is not None and not self._replacements:
             options.setdefault("lr", self._lr)
         hooks = {**self._replacements, "validation_step": None}
-        if self._has_started:
-            hooks |= dict.fromkeys(("on_fit_start", "on_train_start"), skip)
-        if epoch + 1 != self._max_epochs:
-            hooks |= dict.fromkeys(("on_train_end", "on_fit_end"), skip)
         for name, layer in network.named_modules():
             layer.training = name not in self._layers_in_eval and not has_fixed_buffers(layer)
         metrics = _EpochMetrics()
-        adjustments = ExitStack()
-
-        def begin(trainer: Any, _: Any) -> None:
-            """Continue with the optimisers' state, and apply the options and the algorithm to them."""
-            restore_optimizers(trainer, self._progress)
-            adjustments.enter_context(_adjusted(trainer, options))
-            for step_hooks in self._step_hooks:
-                adjustments.enter_context(step_hooks.attached(trainer.optimizers[0]))
-
-        callbacks = {"on_train_start": begin, **metrics.training_callbacks()}
+        hooks["on_train_epoch_end"] = _with_check_of_monitors(network)
+        callbacks = metrics.training_callbacks()
         if self._step_hooks and self._step_options.used:
             callbacks["on_before_optimizer_step"] = _prepare_loss_terms
-        with self._trainer(network, hooks, callbacks, epoch, self._step_options) as trainer:
-            restore_counters(trainer, self._progress)
-            with adjustments:
-                trainer.fit(network, _TrainerBatches(data, self._scale))
-            if trainer.current_epoch > epoch:  # else there were no batches
-                self._progress = progress_of(trainer)
-                self._has_started = True
+        with self._trainer(network, hooks, callbacks, fit.epoch, self._step_options) as trainer:
+            fit.run_epoch(trainer, _TrainerBatches(data, self._scale), self._adjusted_steps(trainer, options))
             self._layers_in_eval = _layers_in_eval(network)
             return metrics.result(trainer)
+
+    @contextmanager
+    def _adjusted_steps(self, trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
+        """Apply an epoch's options and the algorithm to a trainer's optimisers, within the context."""
+        with _adjusted(trainer, options), ExitStack() as undo:
+            if "lr" in options and not self._client_fit.restarts_each_epoch:
+                for held in held_objects(trainer).values():
+                    if isinstance(held, LRScheduler):
+                        undo.enter_context(replaced_hooks(held, {"step": skip}))
+            for step_hooks in self._step_hooks:
+                undo.enter_context(step_hooks.attached(trainer.optimizers[0]))
+            yield
 
     def test(self, data: Iterable[Any]) -> dict[str, float]:
         """Evaluate on batches. Return the module's own loss and logged metrics, and a classifier's accuracy.
@@ -304,12 +325,42 @@ class LightningModel(ModuleModel):
         if getattr(data, "is_for_test", False):
             stage = stages[-1]
         metrics = _EpochMetrics()
-        callbacks = {f"on_{stage}_batch_end": metrics.add_named_loss}
-        with rng_state.seeded("test"), self._trainer(network, {}, callbacks) as trainer:
+        callbacks: dict[str, Any] = {f"on_{stage}_batch_end": metrics.add_named_loss}
+        callbacks["on_train_start"] = _stop
+        own = callbacks_for_evaluation(network)
+        needs_start = self._evaluation_needs_start(own)
+        if needs_start:  # its hooks may change anything
+            network, own = copy_module((network, own))
+        load_callback_states(own, self._client_fit.progress)
+        hooks = {"configure_callbacks": lambda: own}
+        with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
+            if needs_start:
+                self._start_without_training(trainer, network, own, data)
             evaluate = {"validation": trainer.validate, "test": trainer.test}[stage]
             with self._converted_outputs(network, self._scale):
                 evaluate(network, _TrainerBatches(data, on_batch=on_batch), verbose=False)
             return metrics.result(trainer)
+
+    def _evaluation_needs_start(self, callbacks: Sequence[Any]) -> bool:
+        """Tell whether a validation may rely on something that only the start of a `fit` makes."""
+        network = self._network
+        if evaluation_uses_optimizers(network) or any_callback_has(callbacks, START_HOOKS):
+            return True
+        return not self._client_fit.has_started and any(overrides_hook(network, hook) for hook in START_HOOKS)
+
+    def _start_without_training(
+        self, trainer: Any, network: Any, callbacks: Sequence[Any], data: Any
+    ) -> None:
+        """Run a `fit` that stops before its first epoch, on a copy of the module that keeps its weights."""
+        without_end = dict.fromkeys((*END_HOOKS, "teardown"), skip)
+        hooks: dict[str, Any] = {"validation_step": None, **without_end}
+        if self._replacements:
+            hooks["configure_optimizers"] = partial(make_optimizer, network, "sgd", None, None)
+        with replaced_hooks(network, hooks), ExitStack() as undo:
+            for callback in callbacks:
+                undo.enter_context(replaced_hooks(callback, without_end))
+            trainer.fit(network, _TrainerBatches(data))
+        network.load_state_dict(self._network.state_dict(), strict=False)
 
     def _measure_training_step(
         self, data: Iterable[Any], scale: Scale | None, on_batch: _OnBatch | None = None
@@ -325,6 +376,7 @@ class LightningModel(ModuleModel):
         if self._replacements:
             hooks["configure_optimizers"] = partial(make_optimizer, network, "sgd", None, None)
         hooks |= dict.fromkeys(_HOOKS_THAT_TRAIN, skip)
+        hooks["on_train_epoch_end"] = _with_check_of_monitors(network)
         callbacks = {"on_train_batch_start": lambda *_: network.eval(), **metrics.training_callbacks()}
         with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
             if network.automatic_optimization:
@@ -354,9 +406,7 @@ class LightningModel(ModuleModel):
         max_epochs = max(self._max_epochs, epoch + 1)
         try:
             with (
-                new_trainer(
-                    network, self.device, max_epochs, callbacks, self._progress, step_options
-                ) as trainer,
+                new_trainer(network, self.device, max_epochs, callbacks, step_options) as trainer,
                 replaced_hooks(network, hooks),
             ):
                 yield trainer
@@ -394,21 +444,21 @@ class LightningModel(ModuleModel):
         added = {"state_dict": dict(state["module"])}
         self._network.on_save_checkpoint(added)
         added.pop("state_dict", None)
-        own = {"progress": self._progress, "layers_in_eval": self._layers_in_eval, "added": added}
+        own = {"progress": self._client_fit.progress, "layers_in_eval": self._layers_in_eval, "added": added}
         return {**state, "lightning": deep_copy(own)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore the result of `state_dict`."""
         super().load_state_dict(state_dict)
         own = deep_copy(state_dict["lightning"])
-        self._progress = own["progress"]
+        self._client_fit.load(own["progress"])
         self._layers_in_eval = own["layers_in_eval"]
         if own["added"]:
             self._network.on_load_checkpoint({**own["added"], "state_dict": dict(state_dict["module"])})
 
     def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
         """Yield the state tensors of the module's optimisers, which an idle client can free."""
-        return filter(torch.is_tensor, leaves(self._progress.get("optimizers")))
+        return filter(torch.is_tensor, leaves(self._client_fit.progress.get("optimizers")))
 
 
 _OnBatch = Callable[[Any], object]
@@ -426,6 +476,33 @@ _HOOKS_THAT_TRAIN = (
     *("backward", "on_after_backward", "on_before_optimizer_step", "lr_scheduler_step"),
     *("on_train_batch_end", "on_train_end", "on_fit_end"),
 )
+
+
+def _stop(trainer: Any, _: Any) -> None:
+    trainer.should_stop = True
+
+
+def _with_check_of_monitors(network: Any) -> Callable[[], None]:
+    """Return a module's `on_train_epoch_end`, after which a scheduler without its metric is switched off."""
+    own_hook = network.on_train_epoch_end
+    validates = overrides_hook(network, "validation_step")
+
+    def end_epoch() -> None:
+        own_hook()
+        for config in network.trainer.lr_scheduler_configs:
+            if (
+                validates
+                and config.reduce_on_plateau
+                and config.monitor not in (None, *network.trainer.callback_metrics)
+            ):
+                config.frequency = sys.maxsize
+                warn_once(
+                    logger,
+                    f"clients do not validate while they train, so the scheduler lacks {config.monitor!r}, "
+                    f"and keeps its rate; log {_without_split(config.monitor)!r} in training_step too",
+                )
+
+    return end_epoch
 
 
 def _prepare_loss_terms(trainer: Any, _: Any, optimizer: Optimizer) -> None:
@@ -450,9 +527,9 @@ class _EpochMetrics:
     """The means over an epoch's samples of the loss, and of the metrics that are logged for each step."""
 
     def __init__(self) -> None:
-        self._sums: dict[str, float] = {}
-        self._samples: dict[str, int] = {}
-        self._logged_in_last_step: dict[str, float] = {}
+        #: each step's value and its number of samples. Reading a value at once would wait for the device.
+        self._steps: dict[str, list[tuple[Any, int]]] = {}
+        self._logged_in_last_step: dict[str, Any] = {}
 
     def training_callbacks(self) -> dict[str, Any]:
         """Return the callbacks that measure a training, and end it after one epoch."""
@@ -461,14 +538,21 @@ class _EpochMetrics:
     def add_named_loss(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
         """Count the loss of a step that has returned `{"loss": ...}`."""
         if isinstance(outputs, Mapping) and outputs.get("loss") is not None:
-            self._add({"loss": float(outputs["loss"])}, batch)
+            self._add({"loss": _snapshot(outputs["loss"])}, batch)
 
     def result(self, trainer: Any) -> dict[str, float]:
         """Return the means, and the metrics that Lightning has reduced over the epoch."""
-        means = {name: total / self._samples[name] for name, total in self._sums.items()}
-        logged = _logged_metrics(trainer).items()
-        of_epoch = {name: value for name, value in logged if value != self._logged_in_last_step.get(name)}
-        return means | of_epoch
+        metrics = {}
+        for name, steps in self._steps.items():
+            values, sizes = zip(*steps, strict=True)
+            total = 0.0
+            for value, size in zip(read_numbers(values), sizes, strict=True):
+                total += value * size
+            metrics[name] = total / sum(sizes)
+        for name, logged in _logged_metrics(trainer).items():
+            if float(logged) != float(self._logged_in_last_step.get(name, math.nan)):
+                metrics[name] = float(logged)
+        return metrics
 
     def _add_training_step(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
         """Count the metrics that a training step has logged, and its loss."""
@@ -477,12 +561,11 @@ class _EpochMetrics:
         if "loss" not in self._logged_in_last_step:
             self.add_named_loss(trainer, module, outputs, batch)
 
-    def _add(self, values: Mapping[str, float], batch: Any) -> None:
+    def _add(self, values: Mapping[str, Any], batch: Any) -> None:
         """Add the metrics of a batch, weighted by its number of samples."""
         size = samples_in(batch, is_batch=True) or 1
         for name, value in values.items():
-            self._sums[name] = self._sums.get(name, 0.0) + value * size
-            self._samples[name] = self._samples.get(name, 0) + size
+            self._steps.setdefault(name, []).append((value, size))
 
     def _end_epoch(self, trainer: Any, _: Any) -> None:
         """Stop the trainer. A scheduler that waits for a validation metric gets that of the training."""
@@ -501,11 +584,18 @@ class _EpochMetrics:
                 )
 
 
-def _logged_metrics(trainer: Any) -> dict[str, float]:
+def _snapshot(value: Any) -> float | torch.Tensor:
+    """Return a metric as a float, or as a copy if it is on an accelerator."""
+    if isinstance(value, torch.Tensor) and not value.is_cpu:
+        return value.detach().clone()
+    return float(value)
+
+
+def _logged_metrics(trainer: Any) -> dict[str, Any]:
     """Return the latest values of `self.log`, without Lightning's copies such as `loss_step`."""
     logged = trainer.callback_metrics
     copies = {f"{name}_{interval}" for name in logged for interval in ("step", "epoch")}
-    return {_without_split(name): float(value) for name, value in logged.items() if name not in copies}
+    return {_without_split(name): _snapshot(value) for name, value in logged.items() if name not in copies}
 
 
 def _without_split(name: str) -> str:
@@ -557,8 +647,7 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
                     "for a new cycle, begin a run with 'start_from'",
                 )
             if "lr" in options or has_ended:
-                config.reduce_on_plateau = False
-                config.monitor = None
+                undo.enter_context(replaced_hooks(config, {"reduce_on_plateau": False, "monitor": None}))
                 undo.enter_context(replaced_hooks(scheduler, {"step": skip}))
         yield
 

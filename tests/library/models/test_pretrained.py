@@ -63,6 +63,39 @@ def test_each_sample_counts_the_same_in_metrics_that_follow_from_the_scores(fold
     assert model.train([]) == model.test([]) == {}
 
 
+@pytest.mark.parametrize(("precision", "dtype"), [("bf16", torch.bfloat16), ("fp16", torch.float16)])
+def test_step_options_follow_the_recipe_also_after_a_resume(folder: Path, precision: str, dtype: Any) -> None:
+    options: dict[str, Any] = {
+        "name": str(folder / "texts"),
+        "task": "classification",
+        "outputs": 3,
+        "seed": 0,
+    }
+    plain = PretrainedModel(**options)
+    options |= {"precision": precision, "accumulate": 2, "max_grad_norm": 0.1}
+    model = PretrainedModel(**options)
+    tokenizer = transformers.AutoTokenizer.from_pretrained(folder / "texts")
+    scaler = torch.GradScaler("cpu", enabled=precision == "fp16")
+    for _ in range(4):
+        for label, text in enumerate(TEXTS):
+            with torch.autocast("cpu", dtype):
+                logits = plain.module(**tokenizer([text], return_tensors="pt")).logits
+                loss = torch.nn.functional.cross_entropy(logits, torch.tensor([label]))
+            scaler.scale(loss / 2).backward()
+            if label:  # a group of two batches, and the last one
+                scaler.unscale_(plain.optimizer)
+                torch.nn.utils.clip_grad_norm_(plain.module.parameters(), 0.1)
+                scaler.step(plain.optimizer)
+                scaler.update()
+                plain.optimizer.zero_grad()
+        model.train([([text], [label]) for label, text in enumerate(TEXTS)])
+        state = model.state_dict()
+        model = PretrainedModel(**options)
+        model.load_state_dict(state)
+    assert plain.optimizer.state
+    torch.testing.assert_close(model.get_params(), plain.get_params(), atol=0, rtol=0)
+
+
 def test_a_language_model_has_a_perplexity_and_each_step_has_its_own_gradients(folder: Path) -> None:
     verbosity = transformers.logging.get_verbosity()
     model, data = PretrainedModel(name=str(folder / "texts"), rank=3), [(TEXTS, [0, 0, 0])]

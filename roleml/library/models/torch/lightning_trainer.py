@@ -5,9 +5,8 @@ from __future__ import annotations
 import importlib
 import logging
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from typing import Any
 
 import torch
@@ -26,7 +25,8 @@ _ANNOUNCING = (
 )
 #: warnings about the settings of the `Trainer` and about Lightning's own code, which a user cannot change
 _NEEDLESS_WARNINGS = (
-    r".*(available but not used|`srun` command|LeafSpec|in eval mode at the start|`val_dataloader`)"
+    r".*(available but not used|`srun` command|LeafSpec|in eval mode at the start|`val_dataloader`"
+    r"|overrides the configure_model callback)"
 )
 
 
@@ -54,7 +54,6 @@ def new_trainer(
     device: torch.device,
     max_epochs: int,
     callbacks: Mapping[str, Any] | None = None,
-    progress: Mapping[str, Any] | None = None,
     step_options: StepOptions | None = None,
 ) -> Iterator[Any]:
     """Yield a `Trainer` that prints nothing, writes no files, and does not call the module's `setup`.
@@ -63,12 +62,10 @@ def new_trainer(
 
     Args:
         callbacks: functions by the name of a callback's hook, such as "on_train_start".
-        progress: a result of `progress_of`, with the state of the module's own callbacks.
         step_options: the precision, accumulation and clipping. They keep the scaler's state.
     """
     lightning = lightning_package_of(module)
     hooks: dict[str, Any] = dict.fromkeys(("prepare_data", "setup", "configure_model", "teardown"), skip)
-    hooks["configure_callbacks"] = partial(_own_callbacks, module, (progress or {}).get("callbacks", {}))
     # a callback of the module would replace one of the same class
     callback = type("RoleMLCallback", (lightning.Callback,), {})()
     vars(callback).update(callbacks or {})
@@ -129,7 +126,8 @@ def restore_optimizers(trainer: Any, progress: Mapping[str, Any]) -> None:
         return
     for optimizer, state in zip(trainer.optimizers, progress["optimizers"], strict=True):
         optimizer.load_state_dict(state)
-    for config, state in zip(trainer.lr_scheduler_configs, progress["schedulers"], strict=True):
+    # a callback may replace the schedulers by its own, which it restores itself
+    for config, state in zip(trainer.lr_scheduler_configs, progress["schedulers"], strict=False):
         config.scheduler.load_state_dict(state)
 
 
@@ -143,8 +141,16 @@ def _counters(trainer: Any) -> list[Any]:
     ]
 
 
-def _own_callbacks(module: Any, states: Mapping[str, Any]) -> list[Any]:
-    """Return the module's callbacks with their saved `states`, except those whose work the run does."""
+def load_callback_states(callbacks: Iterable[Any], progress: Mapping[str, Any]) -> None:
+    """Give callbacks their states in a result of `progress_of`, if not empty."""
+    states = progress.get("callbacks", {})
+    for callback in callbacks:
+        if states.get(callback.state_key):
+            callback.load_state_dict(states[callback.state_key])
+
+
+def own_callbacks(module: Any) -> list[Any]:
+    """Return the module's callbacks, except those whose work the run does."""
     classes = lightning_package_of(module).callbacks
     configured = type(module).configure_callbacks(module) or []
     if isinstance(configured, classes.Callback):
@@ -158,10 +164,20 @@ def _own_callbacks(module: Any, states: Mapping[str, Any]) -> list[Any]:
                 "'checkpoint', 'patience' and 'track'",
             )
             continue
-        if states.get(callback.state_key):
-            callback.load_state_dict(states[callback.state_key])
         callbacks.append(callback)
     return callbacks
+
+
+def callbacks_for_evaluation(module: Any) -> list[Any]:
+    """Return `own_callbacks`, except Lightning's callbacks that would freeze, prune or swap the weights."""
+    classes = lightning_package_of(module).callbacks
+    of_training = (
+        classes.BaseFinetuning,
+        classes.ModelPruning,
+        classes.StochasticWeightAveraging,
+        classes.WeightAveraging,
+    )
+    return [callback for callback in own_callbacks(module) if not isinstance(callback, of_training)]
 
 
 @contextmanager

@@ -1,0 +1,63 @@
+"""Facts about the hooks of a `LightningModule` and of its callbacks, which are known without a training."""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Iterable, Iterator
+from types import FunctionType
+from typing import Any
+
+from roleml.library.models.frameworks import lightning_package_of, overrides_hook
+
+START_HOOKS = ("on_fit_start", "on_train_start")
+END_HOOKS = ("on_train_end", "on_fit_end")
+
+
+def any_callback_has(callbacks: Iterable[Any], hooks: Iterable[str]) -> bool:
+    """Return True if one of the callbacks implements one of the hooks."""
+    return any(overrides_hook(callback, hook, "Callback") for callback in callbacks for hook in hooks)
+
+
+def may_keep_training_objects(module: Any) -> bool:
+    """Guess whether a module would notice new optimisers, schedulers or callbacks in each epoch."""
+    for name, method in _own_methods(module):
+        names = method.__code__.co_names
+        if name == "configure_optimizers":
+            may_keep = any(each.opname == "STORE_ATTR" for each in dis.get_instructions(method))
+        else:
+            may_keep = "add_param_group" in names or (name in START_HOOKS and "optimizers" in names)
+        if may_keep:
+            return True
+    return overrides_hook(module, "configure_callbacks")
+
+
+def evaluation_uses_optimizers(module: Any) -> bool:
+    """Return True if a hook of the validation or the test names the optimisers or schedulers."""
+    names = {"optimizers", "lr_schedulers", "lr_scheduler_configs"}
+    return steps_in_evaluation(module) or not names.isdisjoint(_names_in_evaluation(module))
+
+
+def steps_in_evaluation(module: Any) -> bool:
+    """Guess whether a module steps a scheduler at the end of a validation."""
+    return any(
+        name.startswith("on_validation") and "step" in method.__code__.co_names
+        for name, method in _own_methods(module)
+    )
+
+
+def _names_in_evaluation(module: Any) -> Iterator[str]:
+    """Yield the attributes and globals that the hooks of the validation and the test use."""
+    for name, method in _own_methods(module):
+        if name.removeprefix("on_").startswith(("validation_", "test_")):
+            yield from method.__code__.co_names
+
+
+def _own_methods(module: Any) -> Iterator[tuple[str, FunctionType]]:
+    """Yield the methods that a module's classes add to `LightningModule`, with their names."""
+    inherited = lightning_package_of(module).LightningModule.__mro__
+    for cls in type(module).__mro__:
+        if cls not in inherited:
+            for name, member in vars(cls).items():
+                if inspect.isfunction(member) and inspect.isfunction(inspect.unwrap(member)):
+                    yield name, inspect.unwrap(member)
