@@ -19,6 +19,8 @@ from typing import Any
 from roleml.library.caveats import CaveatKind
 
 FLOORS = "ROLEML_FLOORS"
+#: The variable with the largest number of workers that one loader may start on this machine.
+LOADER_WORKERS = "ROLEML_LOADER_WORKERS"
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
 headings: set[str] = set()
 

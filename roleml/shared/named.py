@@ -6,6 +6,7 @@ import hashlib
 import inspect
 import io
 import json
+import math
 import os
 import pickle
 import pkgutil
@@ -20,6 +21,8 @@ from roleml.names import released_name
 
 #: the beginning of the names of objects that cannot be imported
 UNSAVED = "<python>."
+#: the number of entries of an array that are copied at once for its checksum
+_BLOCK_ENTRIES = 1 << 18
 #: the number in the description of a Keras model, such as `<Sequential name=sequential_2, built=True>`
 _KERAS_NUMBER = r"_\d+(?=, built=\w+>$)"
 
@@ -151,10 +154,24 @@ def _content(value: Any) -> Iterator[bytes]:
         for each in value.items() if isinstance(value, Mapping) else value:
             yield from _content(each)
     elif hasattr(value, "__array__") and not isinstance(value, type):
-        array = (value.detach().cpu().float() if hasattr(type(value), "detach") else value).__array__()
-        some = array[:: max(1, len(array) // 1000)] if array.ndim else array
-        yield f"{array.shape}{some.tolist() if array.dtype.hasobject else ''}".encode(errors="replace")
-        yield b"" if array.dtype.hasobject else some.tobytes()
+        yield from _array_content(value)
     else:
         # an address differs between instances, and so does the number in a name of Keras
         yield re.sub(f" at 0x[0-9a-fA-F]+|{_KERAS_NUMBER}", "", repr(value)).encode(errors="replace")
+
+
+def _array_content(value: Any) -> Iterator[bytes]:
+    """Yield the shape and about 1,000 rows of an array, in small blocks, since it may be a memory map."""
+    is_tensor = hasattr(type(value), "detach")
+    array = value.detach() if is_tensor else value.__array__()
+    rows = array[:: max(1, len(array) // 1000)] if array.ndim else array
+    yield str(tuple(array.shape)).encode()
+    if not is_tensor and array.dtype.hasobject:
+        yield str(rows.tolist()).encode(errors="replace")
+        return
+    if not array.ndim:
+        rows = array[None]
+    step = max(1, _BLOCK_ENTRIES // max(1, math.prod(rows.shape[1:])))
+    for begin in range(0, len(rows), step):
+        block = rows[begin : begin + step]
+        yield (block.cpu().float().numpy() if is_tensor else block).tobytes()

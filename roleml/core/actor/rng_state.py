@@ -23,6 +23,9 @@ logger = logging.getLogger("roleml.actor")
 IDLE_SHARE, IDLE_S = 0.03, 5.0
 
 _in_use = threading.RLock()
+#: an entry for each block of `waiting_for_processes`, and the time at which the last one has ended
+_process_waits: list[None] = []
+_process_wait_ended_s = float("-inf")
 #: the registry of `seeded_as`
 _seed_names: dict[str, str] = {}
 _seeded_hold: ContextVar[Hold | None] = ContextVar("roleml_seeded", default=None)
@@ -128,12 +131,25 @@ def _acquire() -> bool:
     while not _in_use.acquire(timeout=IDLE_S):
         before_s = used_s
         used_s = time.process_time()
-        if used_s - before_s < IDLE_SHARE * IDLE_S:
+        others_compute = _process_waits or time.monotonic() - _process_wait_ended_s < IDLE_S
+        if used_s - before_s < IDLE_SHARE * IDLE_S and not others_compute:
             warn_once(
                 logger, "this run may not be reproducible: a model waits while it has the random generators"
             )
             return False
     return True
+
+
+@contextmanager
+def waiting_for_processes() -> Iterator[None]:
+    """Let `exclusive` count a block as computing, since it waits for processes such as a loader's workers."""
+    global _process_wait_ended_s
+    _process_waits.append(None)
+    try:
+        yield
+    finally:
+        _process_wait_ended_s = time.monotonic()
+        _process_waits.pop()
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
+from roleml.library.floors import LOADER_WORKERS
 from roleml.hosting.foreground import NO_BROKER, describe
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.formats import checked_content
@@ -92,6 +93,8 @@ def process_environment(settings: DeviceSettings, machine_folder: Path, broker: 
         environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)
     if environment.get("ROLEML_KEYS"):
         environment["ROLEML_KEYS"] = os.path.abspath(environment["ROLEML_KEYS"])
+    if settings.loader_workers is not None:
+        environment[LOADER_WORKERS] = str(settings.loader_workers)
     if settings.threads:
         for library in ("OMP", "OPENBLAS", "MKL"):
             environment[f"{library}_NUM_THREADS"] = str(settings.threads)

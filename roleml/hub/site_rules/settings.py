@@ -116,6 +116,9 @@ class Settings:
     ] = field(default_factory=list)
     max_runs: Annotated[int, Field(Integer(1), "the largest number of runs at the same time")] = 4
     threads: Annotated[int | None, Field(Integer(1), "the threads of NumPy and torch in each run")] = None
+    loader_workers: Annotated[
+        int | None, Field(Integer(0), "the most worker processes with which a run's loader reads the data")
+    ] = field(default=None, kw_only=True)
     memory_mb: Annotated[int | None, Field(Integer(1), "end a run whose process needs more memory")] = None
     min_free_mb: Annotated[int, Field(Integer(0), "pause while the folder's disk has less free space")] = 200
     environment: Annotated[dict[str, str], "variables for its runs, such as CUDA_VISIBLE_DEVICES"] = field(

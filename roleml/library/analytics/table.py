@@ -87,9 +87,9 @@ class ClientTable:
             x = data.source.take(rows) if len(rows) else np.empty((0, *data.schema.shape))
             columns = dict(zip(self._kinds, np.asarray(x, float).T, strict=False))
         if self.target and data.schema.classes:
-            columns[self.target] = np.array(data.schema.classes, object)[data.targets.y[rows]]
+            columns[self.target] = np.array(data.schema.classes, object)[data.labels(rows)]
         elif self.target:
-            columns.setdefault(self.target, data.targets.y[rows].astype(float))
+            columns.setdefault(self.target, data.labels(rows).astype(float))
         for name, values in columns.items():
             if values.dtype != object and (np.abs(values) >= LARGEST).any():
                 warn_once(

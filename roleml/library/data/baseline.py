@@ -35,14 +35,18 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     if not len(train) or not len(tested):
         return None
     if schema.task == "classification":
-        train_counts = _count_per_class(data, train)
-        counts = _count_per_class(data, tested)
+        train_counts = _count_per_class(data, "train")
+        counts = _count_per_class(data, part)
+        if not train_counts.any() or not counts.any():
+            return None
         accuracy = float(counts[train_counts.argmax()] / max(counts.sum(), 1))
         return Baseline(
             f"the most common class, {schema.classes[train_counts.argmax()]!r}", {"accuracy": accuracy}
         )
     scores = {}
-    axis = _one_hot_axis(data, train, model)
+    axis = _one_hot_axis(data, model)
+    if data.targets.counts is not None:
+        return _baseline_of_images(data, part, axis)
     if axis is not None:
         most_common = np.moveaxis(train, axis, 0).reshape(train.shape[axis], -1).mean(axis=1).argmax()
         scores["accuracy"] = float(np.mean(tested.argmax(axis=axis) == most_common))
@@ -59,13 +63,32 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
 
 
-def _one_hot_axis(data: Data, labels: Array, model: Any) -> int | None:
-    """Return the axis along which a model takes the training `labels` for one class, or else None."""
-    if labels.ndim < 2:
+def _baseline_of_images(data: Data, part: str, one_hot_axis: int | None) -> Baseline | None:
+    """Score the same prediction for all pixels, from the counts of the targets."""
+    counts = data.targets.counts
+    assert counts is not None
+    if len(counts.shapes) > 1 or data.schema.task not in ("regression", "multilabel"):
+        return None
+    trained, tested = (counts.channel_means(data.indices(name)).mean(axis=0) for name in ("train", part))
+    if data.schema.task == "regression":
+        error = counts.mean_squared_error(data.indices(part), trained.mean())
+        return Baseline("the mean of the training part", {"rmse": error**0.5})
+    if one_hot_axis is None:
+        accuracy = float(np.where(trained > 0.5, tested, 1 - tested).mean())
+        return Baseline("the most common value of each label", {"accuracy": accuracy})
+    if one_hot_axis != 1 or len(trained) == 1:  # the classes are not the channels that were counted
+        return None
+    most_common = trained.argmax()
+    return Baseline(f"the most common class, '{most_common}'", {"accuracy": float(tested[most_common])})
+
+
+def _one_hot_axis(data: Data, model: Any) -> int | None:
+    """Return the axis along which a model takes the training labels for one class, or else None."""
+    if not data.targets.shape:
         return None
     if hasattr(model, "one_hot_axis"):
         return one_hot_axis_of(model, None)
-    if not hasattr(model, "scores") or not are_distributions(labels):
+    if not hasattr(model, "scores") or not data.targets.are_distributions(data.indices("train")):
         return None
     with not_warning(data.warnings):
         return one_hot_axis_of(model, model.scores(data.sample(data.options.batch_size)[0]))
@@ -78,7 +101,7 @@ def rare_classes(data: Data) -> dict[str, float]:
     """
     if data.schema.task != "classification":
         return {}
-    counts = _count_per_class(data, data.targets.y[data.indices("train")])
+    counts = _count_per_class(data, "train")
     return {data.schema.classes[label]: share for label, share in rare_shares(counts).items()}
 
 
@@ -86,7 +109,9 @@ def absent_classes(data: Data, part: str) -> tuple[str, ...]:
     """Return the classes that have samples for training, and none in a split such as "test"."""
     if data.schema.task != "classification" or not data.size(part):
         return ()
-    trained, tested = (_count_per_class(data, data.targets.y[data.indices(name)]) for name in ("train", part))
+    trained, tested = (_count_per_class(data, name) for name in ("train", part))
+    if not tested.any():
+        return ()
     return tuple(data.schema.classes[label] for label in np.flatnonzero((trained > 0) & (tested == 0)))
 
 
@@ -100,7 +125,6 @@ def rare_shares(counts: Array) -> dict[int, float]:
     }
 
 
-def _count_per_class(data: Data, y: Array) -> Array:
-    """Count how often each class of `data` occurs in the labels `y`. Ignored labels do not count."""
-    size = len(data.schema.classes)
-    return np.bincount(y[(y >= 0) & (y < size) & (y != data.targets.ignored)].astype(int), minlength=size)
+def _count_per_class(data: Data, part: str) -> Array:
+    """Count how often each class occurs in a split. Ignored labels do not count."""
+    return data.targets.class_counts(data.indices(part), len(data.schema.classes))

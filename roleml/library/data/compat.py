@@ -8,6 +8,7 @@ That version stored no decisions. This module finds them again where later versi
 
 That version and a1609ed9 also divided samples by labels that do not tell them apart, which is refused today.
 Up to 8cd27e4, a client's file stayed a client if `test` or `validation` named it too.
+That version also ignored a loader's workers, kept all targets, and read each stream once, to its end.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
-from roleml.library.data.decisions import decisions_as_text
+from roleml.library.data.decisions import LOADS_AS_RELEASED, decisions_as_text
 from roleml.library.data.divisions import error_of_division
 from roleml.library.data.held_out_clients import held_out_paths
 from roleml.library.data.options import STORED_DECISIONS
@@ -117,6 +118,19 @@ def decisions_of_held_out_files(reading: Mapping[str, Any], checksum: str | None
         "Its scores are too good; a new run takes these files out",
     )
     return decisions
+
+
+def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Return `loads_as_released` for a run that began with another way to load its datasets, or `{}`.
+
+    `stored` are the run's decisions about its data, or None if its release stored none.
+    """
+    if LOADS_AS_RELEASED in (stored or {}) or reading.get("loader_workers"):
+        return {}
+    with suppress(ValueError):  # the caller reads the data again, and reports it
+        if LOADS_AS_RELEASED in read_configured(reading).decisions:
+            return {LOADS_AS_RELEASED: True}
+    return {}
 
 
 def decisions_of_refused_division(reading: Mapping[str, Any]) -> dict[str, Any]:

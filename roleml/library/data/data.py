@@ -17,14 +17,19 @@ from typing import Any
 
 import numpy as np
 
+import math
+from roleml.library.data.target_counts import is_image_shape
+from roleml.library.data.reader_choice import divides_by_labels
+from roleml.library.data.workers import Job
+from roleml.library.models.arrays import as_array
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
-from roleml.library.data.decisions import decisions_from_text
+from roleml.library.data.decisions import LOADS_AS_RELEASED, decisions_from_text
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
 from roleml.library.data.leaks import find_leaks
-from roleml.library.data.loading import Batches, BatchTransform, Share
+from roleml.library.data.loading import Batches, BatchTransform, Share, workers_for
 from roleml.library.data.options import (
     PARTS,
     SHUFFLED_AS,
@@ -78,6 +83,8 @@ class Data:
         self.targets = targets = Targets(name, source, options)
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
+        #: the results of `sample` that workers have read, by their size
+        self._samples: dict[int, Any] = {}
         if stored_parts is None:
             self.parts = self._assign_samples()
         else:
@@ -150,12 +157,28 @@ class Data:
             warn_once(logger, warning)
         indices = self.indices(part, client)
         transform = BatchTransform(self.schema, part, self.options)
-        share = Share(self._take, indices, self.targets.y[indices], self.schema, transform)
+        y = self.targets.y[indices] if self.targets.are_whole else None
+        share = Share(self._take, indices, y, self.schema, transform)
         share.data = self
         if self.clients:
             share.client = self.clients.index(client) if isinstance(client, str) else client
         share.datasets = self.source.datasets
         return share
+
+    def labels(self, indices: Array) -> Array:
+        """Return the encoded labels of these samples. Those that are not kept in memory are read."""
+        targets = self.targets
+        if targets.are_whole:
+            return np.asarray(targets.y[indices])
+        if not len(indices):
+            return np.empty((0, *targets.shape), targets.y.dtype)
+        jobs = [Job(block, f"item {block[0]}") for block in blocks(indices, self.options.batch_size)]
+        return np.concatenate(list(self.source.datasets.workers(indices).map(self._read_labels, jobs)))
+
+    def _read_labels(self, indices: Array) -> Array:
+        if self.source.take_pairs is None:
+            return as_array(self.source.datasets.batch(indices)[1])
+        return self.targets.encode(self.source.take_pairs(indices)[1])
 
     def batches(self, part: str = "train", client: int | str | None = None) -> Batches:
         """Return the split `part` in batches `(x, y)` of arrays, for one client or for all clients."""
@@ -170,7 +193,13 @@ class Data:
         """Return the first `size` training samples as one batch, without changing the global random state."""
         options = replace(self.options, batch_size=size, prefetch=0)
         with rng_state.seeded("sample"):
-            return next(iter(Batches(self.share("train"), "test", options, None, 0)))
+            share = self.share("train")
+            first = Batches(share.subset(np.arange(min(size, len(share)))), "test", options, None, 0)
+            if not first.workers:
+                return next(iter(first))
+            if size not in self._samples:  # each reading would start a process
+                (self._samples[size],) = first
+            return copy.deepcopy(self._samples[size])
 
     def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:
         """Return the preprocessed samples and labels of the split `part`, for one client or for
@@ -288,7 +317,11 @@ class Data:
 
         A run stores them, so that it reads the data in the same way when it is continued.
         """
-        return {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
+        decisions: dict[str, Any] = {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
+        datasets = self.source.datasets
+        if datasets is not None and (datasets.workers().count or not self.targets.are_whole):
+            decisions[LOADS_AS_RELEASED] = False
+        return decisions
 
     @property
     def given_parts(self) -> Array:
@@ -344,7 +377,10 @@ class Data:
         if not self.source.raw:
             with rng_state.preserved() if self.source.datasets else nullcontext():
                 transform = BatchTransform(self.schema, "test", self.options)
-                first_batch = self._take(self.indices("all")[:1])
+                first_index = self.indices("all")[:1]
+                first_batch = self.source.first_sample
+                if first_batch is None:
+                    first_batch = self._take(first_index)
                 return transform(first_batch).shape[1:]
         shapes = self.source.datasets.shapes
         layout = self.source.datasets.layout
@@ -369,6 +405,8 @@ class Data:
             )
         if datasets.raw and self.schema.task != "custom" and not self.options.task:
             yield f"the target is read for {self.schema.task}; else set 'task'"
+        if not datasets.is_scanned:
+            yield "with 'classes', the items are not scanned, so the run has no baseline or counts of classes"
         if datasets.has_sampler(self.indices("train")):
             yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
 
@@ -385,7 +423,7 @@ class Data:
         if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
             return []
         return BatchTransform(self.schema, "train", options).warnings(
-            self.schema.shape, self.targets.y.shape[1:]
+            self.schema.shape, self.targets.shape
         )
 
     def _require_table(self) -> TableSource:
@@ -404,16 +442,26 @@ class Data:
         if not len(train):
             raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
         schema = Schema(targets.task, targets.classes, target=source.target, samples=len(train))
-        if targets.task == "regression":
+        if targets.task == "regression" and (targets.counts or is_image_shape(targets.shape)):
+            schema = replace(schema, target_pixels=math.prod(targets.shape))
+        elif targets.task == "regression":
             _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
             schema = replace(schema, target_mean=mean, target_std=std)
         if isinstance(source, TableSource):
             return replace(schema, inputs=describe_input_columns(source, train, self.options))
         if self.options.normalize and source.noun != "texts" and not source.raw:
-            samples = map(BatchTransform(schema, "test", self.options), map(source.take, blocks(train, 64)))
+            samples = map(BatchTransform(schema, "test", self.options), self._in_blocks(train))
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
             schema = replace(schema, mean=mean, std=std)
         return schema
+
+    def _in_blocks(self, indices: Array) -> Iterator[Array]:
+        """Read these samples block by block, with workers if any are requested."""
+        workers = workers_for(self.source, indices, self.options)
+        if not workers.count:
+            return map(self.source.take, blocks(indices, 64))
+        jobs = [Job(block, f"block {number}") for number, block in enumerate(blocks(indices, 64))]
+        return workers.map(self.source.take, jobs)
 
     def _missing_inputs_error(self) -> str | None:
         """Return an error message if a table has no input columns, or if a file lacks some.
@@ -440,6 +488,7 @@ class Data:
 
 _source_cache: Cache[Source] = Cache()
 _data_cache: Cache[Data] = Cache()
+_findings_cache: Cache[dict[Any, Any]] = Cache()
 _READ_OPTIONS = [each.name for each in fields(ReadOptions)]
 _BATCH_OPTIONS = {each.name for each in fields(BatchOptions)} - {"transforms"}
 
@@ -459,7 +508,16 @@ def read(source: Any, **options: Any) -> Data:
         FileNotFoundError: a path does not exist.
         ValueError: the data cannot be read, are ambiguous, or do not fit an option.
     """
-    return _read_cached(source, options, anew=not isinstance(source, str | os.PathLike))
+    return _read_cached(source, options, anew=not _are_paths(source))
+
+
+def _are_paths(source: Any) -> bool:
+    """Return True for a path or the name of an object, and for a list or dict of existing paths."""
+    if isinstance(source, dict):
+        source = list(source.values())
+    if isinstance(source, list):
+        return all(isinstance(each, str | os.PathLike) and os.path.exists(each) for each in source)
+    return isinstance(source, str | os.PathLike)
 
 
 def shared(source: Any, **options: Any) -> Data:
@@ -522,6 +580,7 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
     options, and raise ValueError if any other option differs.
     """
     token = source.token if isinstance(source, Named) else None
+    reader_token = getattr(arguments.get("reader"), "token", None)
     source = with_objects(source)
     arguments = with_objects(arguments)
     arguments = dict(arguments)
@@ -542,16 +601,17 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         options = DataOptions.checked(arguments)
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
-        read_key = [token, *(getattr(options, option) for option in _READ_OPTIONS)]
+        read_key = [token, reader_token, *(getattr(options, option) for option in _READ_OPTIONS)]
+        read_key.append(bool(options.classes) and divides_by_labels(options))
         if not (is_path and os.path.exists(source)):  # a function is called for each client
             read_key.append(options.clients)
         sources = [source, options.test, options.validation]
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
-        trains_on_held_out = decisions.get("trains_on_held_out", False)
-        load = partial(open_source, source, options, trains_on_held_out=trains_on_held_out)
-        samples = _source_cache.get(
-            sources, [*read_key, trains_on_held_out], load, anew=anew, known_as=known_as
-        )
+        old_ways = {way: decisions.get(way, False) for way in ("trains_on_held_out", LOADS_AS_RELEASED)}
+        findings_key = [reader_token, options.reader, old_ways]
+        findings = partial(_findings_cache.get, sources, findings_key, dict, anew=anew, known_as=known_as)
+        load = partial(open_source, source, options, findings=findings, **old_ways)
+        samples = _source_cache.get(sources, [*read_key, old_ways], load, anew=anew, known_as=known_as)
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
         data = _data_cache.get(

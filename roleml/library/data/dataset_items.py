@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.workers import Workers
 from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array
@@ -25,6 +26,16 @@ from roleml.shared.errors import add_note, option_error
 _MAX_DRAWS_PER_ITEM = 100
 #: the number of passes that show which items a random sampler selects
 _PROBE_EPOCHS = 20
+
+
+def is_array(data: Any) -> bool:
+    """Return True for an array, tensor, sparse matrix or table. A dataset may have a `shape`, too."""
+    if not hasattr(data, "shape"):
+        return False
+    torch_data = sys.modules.get("torch.utils.data")
+    if torch_data is not None and isinstance(data, torch_data.Dataset):
+        return False
+    return any(hasattr(data, name) for name in ("__array__", "dtype", "columns", "column_names"))
 
 
 def fields_of(batch: Any) -> dict[Any, Any]:
@@ -83,15 +94,19 @@ class FieldLayout:
             target = []
         return FieldLayout(tuple(keys), tuple(columns or keys), tuple(target))
 
+    def fields(self, batch: Any) -> dict[Any, Any]:
+        """Return the fields of a batch or item by their keys. A list of samples is one field."""
+        fields = fields_of(batch)
+        if self.keys == (0,) and len(fields) != 1:
+            return {0: batch}
+        return fields
+
     def split(self, batch: Any, size: int) -> RawBatch:
         """Separate a collated batch of `size` samples into model inputs and targets.
 
         The targets may be absent.
         """
-        if self.keys != (0,) or len(fields_of(batch)) == 1:
-            fields = fields_of(batch)
-        else:
-            fields = {0: batch}
+        fields = self.fields(batch)
         targets = {key: fields[key] for key in self.target if key in fields}
         inputs = Inputs({key: fields[key] for key in self.columns if key in fields})
         raw_batch = RawBatch((inputs, next(iter(targets.values()), None)))
@@ -162,7 +177,7 @@ def new_batches(
         ValueError: the items lack the fields that the model gets.
     """
     if isinstance(samples, tuple | Mapping) or (
-        hasattr(samples, "shape") and not hasattr(samples, "features")
+        is_array(samples) and not hasattr(samples, "features")
     ):
         fields = fields_of(samples)
         rows = zip(*fields.values(), strict=True)
@@ -207,11 +222,12 @@ def next_draws() -> tuple[float, ...]:
 class Items:
     """The items of a dataset, or those that a loader selects from its dataset, each index once."""
 
-    def __init__(self, data: Any) -> None:
-        """Wrap a dataset or a DataLoader. From a loader, also take the sampler and the `collate_fn`."""
+    def __init__(self, data: Any, workers: int | None = None) -> None:
+        """Wrap a dataset or a DataLoader. `workers` replaces the loader's `num_workers`."""
         self.is_loader = hasattr(data, "batch_sampler")
         self.loader = data if self.is_loader else None
         self.dataset = data.dataset if self.is_loader else data
+        self.workers = Workers.of(self.dataset, self.loader, workers)
         #: the loader's `collate_fn`, unless it is the default one
         self.collate: Callable[[list[Any]], Any] | None = None
         #: the index in the dataset of each item
@@ -224,17 +240,26 @@ class Items:
         if self.is_loader:
             self._adopt_loader_settings(data)
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the attributes that a worker needs to read items."""
+        return {**vars(self), "loader": None, "sampler": None, "_lock": None}
+
     def __len__(self) -> int:
         """Return the number of distinct dataset items that are selected."""
         return len(self.indices)
 
     def read(self, positions: Sequence[int]) -> list[Any]:
-        """Fetch items from the dataset, one by one.
+        """Fetch items from the dataset.
 
         `positions` count within the subset that the loader selects.
         """
+        indices = self.indices[list(positions)].tolist()
+        if self.workers.count and len(indices) > 1 and getattr(self.dataset, "__getitems__", None):
+            items = self.dataset.__getitems__(indices)
+            if isinstance(items, list):  # else it is a finished batch
+                return items
         items = []
-        for index in self.indices[list(positions)].tolist():
+        for index in indices:
             try:
                 items.append(self.dataset[index])
             except Exception as error:
@@ -288,13 +313,6 @@ class Items:
             self.indices = np.unique(
                 np.concatenate([batch for _ in range(_PROBE_EPOCHS) for batch in self._draw_epoch()])
             )
-
-    def drop_none_items(self) -> None:
-        """Deselect the items for which the dataset returns None.
-
-        A `collate_fn` often skips such items, for example damaged files.
-        """
-        self.indices = self.indices[[self.dataset[index] is not None for index in self.indices.tolist()]]
 
     def _draw_epoch(self) -> list[list[int]]:
         """Return the dataset indices that the sampler draws in one epoch.

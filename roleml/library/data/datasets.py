@@ -15,103 +15,210 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.scans import Scan, Scanner, is_list_of_numbers, label_without_tensor
+from roleml.library.data.target_counts import ItemCounts, TargetCounts
+from roleml.library.data.workers import Job, Workers
+from roleml.library.data.tables.progress import ScanProgress
+from roleml.library.data.sources import Piece
+import zlib
+from dataclasses import dataclass
+from collections.abc import Callable
+from itertools import groupby
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, Items, collate, fields_of, next_draws
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import Array
-from roleml.library.data.strings import name_of
+from roleml.library.data.strings import name_of, some
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED, RawBatch
 from roleml.shared.errors import option_error
 
-
-def label_without_tensor(label: Any) -> Any:
-    """Convert a tensor or array label to a NumPy array, or to a Python number if it is a scalar.
-
-    Return other labels unchanged.
-    """
-    if not hasattr(label, "shape"):
-        return label
-    if label.shape:
-        return as_array(label)
-    return label.item()
+#: the number of items in one job of a scan
+_SCANNED_AT_ONCE = 16
 
 
-class _MissingItemError(ValueError):
-    """An item of a dataset is None."""
+@dataclass(frozen=True)
+class ScanRules:
+    """The rules for scanning datasets, which follow from the whole run."""
+
+    #: returns the findings that all readings of the same data in one run share
+    findings: Callable[[], dict[Any, Any]] = dict
+    #: False if no decision or rule needs the class of each item
+    needs_classes: bool = True
+    #: False if large targets are kept whole
+    counts_targets: bool = True
 
 
 class Datasets:
-    """The concatenation of several datasets or DataLoaders, with the labels found in a first scan.
+    """The concatenation of several datasets or DataLoaders, with the labels found in a scan.
 
     Raises:
         ValueError: the options do not fit the items.
     """
 
-    def __init__(self, datasets: Sequence[Any], options: ReadOptions) -> None:
-        """Wrap the user's datasets or DataLoaders, and scan their items for fields, shapes and labels.
+    def __init__(self, pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules) -> None:
+        """Wrap the user's datasets or DataLoaders, and find their fields, shapes and labels.
 
         Items that are None are left out.
         """
         self._options = options
-        #: True if the batches stay as they are
-        self.raw = bool(options.raw)
-        #: the shapes of one sample's first input; `()` stands for a value that is not an array
-        self.shapes: set[tuple[int, ...]] = set()
-        #: True if the samples are images of whole numbers, which are scaled unless they are raw
-        self.has_pixels = False
+        self._is_held_out = [piece.part not in (None, "train") for piece in pieces]
         with rng_state.seeded("data"):
-            self.each = [Items(each) for each in datasets]
+            self.each = [Items(piece.content, options.loader_workers) for piece in pieces]
             for items in self.each:  # else one part or client would get the samples of another
                 if items.sampler is not None and sum(each.dataset is items.dataset for each in self.each) > 1:
                     items.drop_undrawn_items()
         custom_collate = next((each.collate for each in self.each if each.collate), None)
         self._collate_fns = [each.collate if each.is_loader else custom_collate for each in self.each]
-        total_items = sum(map(len, self.each))
-        try:
-            self._scan_all()
-        except _MissingItemError:
+        selection = tuple((zlib.crc32(each.indices.tobytes()), bool(each.workers.count)) for each in self.each)
+        #: the results of reading these items earlier in the run
+        self.findings: dict[Any, Any] = rules.findings().setdefault((selection, rules.counts_targets), {})
+
+        if "keys" not in self.findings:
             with rng_state.seeded("data"):
-                for items in self.each:
-                    items.drop_none_items()
-            self._scan_all()
-        #: the number of items that are None, and so are left out
-        self.missing = total_items - sum(map(len, self.each))
-        # a `collate_fn` may pad the samples, or mix the labels of only the training part
-        dimensions = {getattr(labels[0], "ndim", 0) for labels in self.labels if labels}
-        self.raw |= (len(self.shapes) > 1 or len(dimensions) > 1) and custom_collate is not None
+                self.findings["keys"] = self.workers().call(self._first_item_keys, None)
+        self.layout = layout = FieldLayout.of(self.findings["keys"], options)
+        is_pair = len(layout.columns) == len(layout.target) == 1 and layout.keys != (0,)
+        #: True if the batches stay as they are
+        self.raw = bool(options.raw) or not is_pair
+        #: False if only the first item of each dataset was read
+        self.is_scanned = True
+        #: True if reading an item without workers may draw random numbers
+        self.is_random = False
+        self._adopt(self._scans(rules))
         if self.raw and options.raw is False:
             raise option_error("raw", "is false, but the items are not pairs of one array and one label")
+        #: the index of each dataset's first item among all samples. Arrays may stand between the datasets.
+        self.offsets = np.cumsum([0, *map(len, self.each)])[:-1]
+        self._sizes = np.array(list(map(len, self.each)))
 
-    def _scan_all(self) -> None:
-        """Scan all datasets, and record their input and target fields, their labels, and if reading is
-        random.
-        """
-        self._offsets = np.cumsum([0, *map(len, self.each)])
-        with rng_state.seeded("data"):
-            self.layout = self._infer_field_layout()
+    def _scans(self, rules: ScanRules) -> list[Scan]:
+        """Return the findings about each dataset, and read only those items that are still needed."""
+        may_be_tokens = self.raw and self._options.task in (None, "classification")
+        scanner = Scanner(self.each, self._collate_fns, self.layout, rules.counts_targets, may_be_tokens)
+        numbers = range(len(self.each))
+        is_slow = not all(_is_in_memory(items.dataset) for items in self.each)
+        if is_slow and not (rules.needs_classes or self.raw or any(self._collate_fns)):
+            first_items = self._scan_once(scanner, tuple(min(1, len(items)) for items in self.each))
+            labels = [self._labels_in(number, first_items[number]) for number in numbers]
+            if all(each and type(each[0]) is int for each in labels):
+                self.is_scanned = list(map(len, labels)) == list(map(len, self.each))
+                self.is_random |= not self.is_scanned
+                return first_items
+        sizes = (1 if self._listed_labels(number) else len(self.each[number]) for number in numbers)
+        scans = self._scan_once(scanner, tuple(sizes))
+        for number, scan in enumerate(scans):
+            if len(self._labels_in(number, scan)) + len(scan.missing) < len(self.each[number]):
+                return self._scan_once(scanner, tuple(map(len, self.each)))  # `targets` has other labels
+        return scans
+
+    def _scan_once(self, scanner: Scanner, sizes: tuple[int, ...]) -> list[Scan]:
+        """Scan the first `sizes[i]` items of each dataset, unless an earlier scan has kept their labels."""
+        scans: list[Scan]
+        scans, self.is_random = self.findings.get(sizes, ([], False))
+        if scans and all(scan.fields[key].labels is not None for scan in scans for key in self.layout.target[:1]):
+            return scans
+        scans = [scanner((number, ())) for number in range(len(sizes))]
+        progress = ScanProgress(sum(sizes), "items")
+        jobs = []
         with rng_state.seeded("data"):
             draws_without_reading = next_draws()
         with rng_state.seeded("data"):
-            #: the labels of each dataset
-            self.labels = [self._scan_labels(dataset_index) for dataset_index in range(len(self.each))]
-            #: True if reading an item draws random numbers
-            self.is_random = next_draws() != draws_without_reading
-        if self.is_random and self._options.reader is not None:
-            # A site scans only its own datasets, so random labels must not depend on those of other clients.
-            for dataset_index in range(1, len(self.each)):
-                with rng_state.seeded("data"):
-                    self.labels[dataset_index] = self._scan_labels(dataset_index)
+            for number, size in enumerate(sizes):
+                if self._options.reader is not None:
+                    # A site scans only its own datasets, so random labels must not depend on other clients.
+                    self.is_random |= next_draws() != draws_without_reading
+                    rng_state.seed("data")
+                for begin in range(0, size, _SCANNED_AT_ONCE):
+                    positions = range(begin, min(begin + _SCANNED_AT_ONCE, size))
+                    if self.each[number].workers.count:
+                        jobs.append(Job((number, positions), f"scan {begin}"))
+                    else:
+                        scans[number].extend(scanner((number, positions)))
+                        progress.add(len(positions))
+            self.is_random |= next_draws() != draws_without_reading
+        for job, scan in zip(jobs, self.workers().map(scanner, jobs), strict=True):
+            number, positions = job.argument
+            scans[number].extend(scan)
+            progress.add(len(positions))
+        self.findings[sizes] = scans, self.is_random
+        return scans
 
-    def _read_required_items(self, dataset_index: int, positions: Sequence[int]) -> list[Any]:
-        """Return the items at `positions` of one dataset.
+    def _adopt(self, scans: Sequence[Scan]) -> None:
+        """Record the labels and shapes in the scans, leave out missing items, and decide on raw batches."""
+        inputs = [scan.fields[self.layout.columns[0]] for scan in scans]
+        targets = [scan.fields[key] for scan in scans for key in self.layout.target[:1]]
+        #: the shapes of one sample's first input; `()` stands for a value that is not an array
+        self.shapes = set().union(*(each.shapes for each in inputs))
+        #: True if the samples are images of whole numbers, which are scaled unless they are raw
+        self.has_pixels = any(each.has_pixels for each in inputs)
+        #: the number of items that are None, and so are left out
+        self.missing = sum(len(scan.missing) for scan in scans)
+        #: the labels of each dataset
+        self.labels: list[Any] = [self._labels_in(number, scan) for number, scan in enumerate(scans)]
+        for number, items in enumerate(self.each):
+            items.indices = np.delete(items.indices, scans[number].missing)
+            if not self.is_scanned:
+                self.labels[number] = self.labels[number][:1] * len(items)
 
-        Raise `_MissingItemError` if any of them is None.
-        """
-        items = self.each[dataset_index].read(positions)
-        if any(item is None for item in items):
-            raise _MissingItemError("the dataset gives None at random; let it return a sample for each index")
-        return items
+        self.raw |= not all(each.is_array for each in (*inputs, *targets))
+        if any(self._collate_fns):  # it may pad the samples, or mix the labels of only the training part
+            dimensions = {getattr(labels[0], "ndim", 0) for labels in self.labels if labels}
+            self.raw |= len(self.shapes) > 1 or len(dimensions) > 1
+        elif len(self.shapes) > 1:
+            self.raw |= self._loaders_keep_shapes_apart([each.shapes for each in inputs])
+        if self.raw:
+            self.labels = [
+                [np.array(label) if is_list_of_numbers(label) else label for label in labels]
+                for labels in self.labels
+            ]
+        #: the counts of the targets if they are large. The `labels` then have only the values that occur.
+        self.counts = self._target_counts()
+        if self.counts is not None:
+            self.labels = np.split(self.counts.values(), np.cumsum(list(map(len, self.each)))[:-1])
+
+    def _loaders_keep_shapes_apart(self, shapes: Sequence[set[tuple[int, ...]]]) -> bool:
+        """Tell whether no batch mixes the datasets' shapes, as with patches to train and whole scans to test."""
+        for_training: set[tuple[int, ...]] = set()
+        for items, own, is_held_out in zip(self.each, shapes, self._is_held_out, strict=True):
+            if getattr(items.loader, "batch_size", None) == 1:
+                continue
+            if not (is_held_out and items.is_loader):
+                for_training |= own
+            elif len(own) > 1:
+                return False
+        return len(for_training) <= 1
+
+    def _target_counts(self) -> TargetCounts | None:
+        """Return the counts of all targets if any of them is large, and else None."""
+        labels = [label for each in self.labels for label in each]
+        if not any(isinstance(label, ItemCounts) for label in labels):
+            return None
+        if not all(isinstance(label, ItemCounts | np.ndarray | Number) for label in labels):
+            self.raw = True
+            return None
+        counts = TargetCounts(
+            [label if isinstance(label, ItemCounts) else ItemCounts.of(np.asarray(label)) for label in labels]
+        )
+        if len(counts.shapes) > 1 and not self.raw:
+            noun, shapes = ("samples", self.shapes) if len(self.shapes) > 1 else ("labels", counts.shapes)
+            raise ValueError(f"the {noun} have different shapes, {some(sorted(shapes), 3)}; resize or pad them")
+        return counts
+
+    def workers(self, indices: Array | None = None) -> Workers:
+        """Return the workers that read the samples with these indices, or all samples."""
+        numbers = range(len(self.each)) if indices is None else self.numbers_of(indices)
+        return Workers.joined([self.each[number].workers for number in numbers])
+
+    def held_out_batch_size(self, indices: Array) -> int | None:
+        """Return the smallest batch size of the loaders for validation or test that have these samples."""
+        loaders = (self.each[at].loader for at in self.numbers_of(indices) if self._is_held_out[at])
+        sizes = (getattr(loader.batch_sampler, "batch_size", None) for loader in loaders if loader is not None)
+        return min(filter(None, sizes), default=None)
+
+    def numbers_of(self, indices: Array) -> list[int]:
+        """Return the numbers of the datasets that have any of these samples."""
+        return [number for number in np.unique(self._dataset_indices(indices)).tolist() if number >= 0]
 
     @property
     def samplers(self) -> list[str]:
@@ -130,6 +237,14 @@ class Datasets:
     def read_pairs(self, dataset_index: int, positions: Array) -> tuple[Any, list[Any]]:
         """Read the items at `positions` of one dataset, and return `(inputs, labels)`."""
         items = self.each[dataset_index].read(positions.tolist())
+        if not self.is_scanned and any(item is None for item in items):
+            raise option_error(
+                "classes", "spares the scan that leaves out items that are None; remove it, or these items"
+            )
+        return self.pairs_of(dataset_index, items)
+
+    def pairs_of(self, dataset_index: int, items: list[Any]) -> tuple[Any, list[Any]]:
+        """Return `(inputs, labels)` of some items of one dataset."""
         (input_key,) = self.layout.columns
         (target_key,) = self.layout.target
         collate_fn = self._collate_fns[dataset_index]
@@ -140,12 +255,25 @@ class Datasets:
 
     def batch(self, indices: Array) -> RawBatch:
         """Read the samples with these indices, and collate them into one batch, without any preprocessing."""
-        dataset_indices = self._dataset_indices(indices)
-        items = [
-            self.each[dataset_index].read([index - self._offsets[dataset_index]])[0]
-            for dataset_index, index in zip(dataset_indices, indices, strict=True)
-        ]
-        return self.layout.split((self._collate_fns[dataset_indices[0]] or collate)(items), len(items))
+        return self.layout.split(self.collated(indices), len(indices))
+
+    def collated(self, indices: Array) -> Any:
+        """Read the samples with these indices, and return the batch that their `collate_fn` makes."""
+        return self.collate_fn(indices[0])(self.items(indices))
+
+    def items(self, indices: Array) -> list[Any]:
+        """Read the samples with these indices, as the user's datasets give them."""
+        items = []
+        numbers = self._dataset_indices(indices)
+        positions = indices - self.offsets[numbers]
+        for number, places in groupby(range(len(indices)), key=numbers.tolist().__getitem__):
+            items += self.each[number].read(positions[list(places)])
+        return items
+
+    def collate_fn(self, index: int) -> Callable[[list[Any]], Any]:
+        """Return the function that collates the sample with this index, and those of the same dataset."""
+        (number,) = self.numbers_of(np.array([index]))
+        return self._collate_fns[number] or collate
 
     def draw_batches(self, indices: Array, batch_size: int, *, drop_last: bool) -> Iterator[list[int]]:
         """Yield one epoch's batches of the samples `indices`, as the samplers of the user's loaders draw
@@ -160,10 +288,10 @@ class Datasets:
         for dataset_index in np.unique(dataset_indices):
             places = np.flatnonzero(dataset_indices == dataset_index)
             items = self.each[dataset_index]
-            if items.sampler is None:
+            if dataset_index < 0 or items.sampler is None:
                 unbatched += places.tolist()
                 continue
-            for draw in items.draw_from(indices[places] - self._offsets[dataset_index]):
+            for draw in items.draw_from(indices[places] - self.offsets[dataset_index]):
                 if items.draws_batches:
                     batches.append(places[draw].tolist())
                 else:
@@ -181,13 +309,16 @@ class Datasets:
 
     def has_sampler(self, indices: Array) -> bool:
         """Return True if any of these samples comes from a loader with a weighted or custom sampler."""
-        return any(self.each[at].sampler is not None for at in np.unique(self._dataset_indices(indices)))
+        return any(self.each[at].sampler is not None for at in self.numbers_of(indices))
 
     def raw_labels(self) -> Array | None:
         """Stack the labels of all items into one array, padding integer sequences with -100.
 
         Return None if the labels are not numbers, or are floating-point arrays of different shapes.
         """
+        if self.counts is not None:
+            values = np.concatenate(self.labels)
+            return None if values.dtype.kind == "f" and len(self.counts.shapes) > 1 else values
         labels = [label for dataset_labels in self.labels for label in dataset_labels]
         if not all(isinstance(value, np.ndarray | Number) for value in labels):
             return None
@@ -204,30 +335,24 @@ class Datasets:
         return padded
 
     def _dataset_indices(self, indices: Array) -> Array:
-        """Return, for each index into the concatenated datasets, the number of the dataset that
-        contains it.
-        """
-        return np.searchsorted(self._offsets, indices, side="right") - 1
+        """Return the number of the dataset that has each of these samples, or -1 for that of an array."""
+        numbers = np.searchsorted(self.offsets, indices, side="right") - 1
+        return np.where(indices < self.offsets[numbers] + self._sizes[numbers], numbers, -1)
 
-    def _infer_field_layout(self) -> FieldLayout:
-        """Inspect the first item to find out which of its fields are model inputs and which are targets.
-
-        Set `self.raw`, which turns preprocessing off, unless there is exactly one input and one target.
-        """
-        at = next((at for at, each in enumerate(self.each) if len(each)), None)
-        if at is None:
-            raise ValueError("the data have no samples")
-        items = self.each[at]
-        collate_fn = self._collate_fns[at]
-        first = self._read_required_items(at, [0])
-        keys = list(fields_of(collate_fn(first) if collate_fn else first[0]))
-        if collate_fn and len(keys) != len(
-            fields_of(collate_fn(self._read_required_items(at, [0, len(items) - 1])))
-        ):
-            keys = [0]  # the batch is a list of the samples
-        layout = FieldLayout.of(keys, self._options)
-        self.raw |= (len(layout.columns), len(layout.target)) != (1, 1) or keys == [0]
-        return layout
+    def _first_item_keys(self, _: None) -> list[Any]:
+        """Return the keys of the fields of the first item that is not None, after its `collate_fn`."""
+        for items, collate_fn in zip(self.each, self._collate_fns, strict=True):
+            positions = range(len(items))
+            first = _first_present(items, positions)
+            if first is None:
+                continue
+            if collate_fn is None:
+                return list(fields_of(first))
+            keys = list(fields_of(collate_fn([first])))
+            two = [_first_present(items, positions), _first_present(items, positions[::-1])]
+            is_list_of_samples = len(fields_of(collate_fn(two))) != len(keys)
+            return [0] if is_list_of_samples else keys
+        raise ValueError("the data have no samples")
 
     def _has_torchvision_labels(self, dataset_index: int) -> bool:
         """Return True if a dataset is torchvision's, and no `target_transform` or `collate_fn` changes its
@@ -239,70 +364,33 @@ class Datasets:
             is_custom or self._collate_fns[dataset_index] or getattr(dataset, "target_transform", None)
         )
 
-    def _scan_labels(self, dataset_index: int) -> list[Any]:
-        """Return the labels of all items of one dataset.
-
-        If torchvision's attribute `targets` lists them, read only the first item.
-        """
+    def _listed_labels(self, dataset_index: int) -> list[Any]:
+        """Return the labels that a dataset of torchvision lists as its `targets`, and else none."""
         items = self.each[dataset_index]
-        if not len(items):
+        if not self._has_torchvision_labels(dataset_index) or self.layout.target != (1,):
             return []
-        first = self._inspect_item(dataset_index, 0)
         targets = getattr(items.dataset, "targets", None)
-        if (
-            targets is not None
-            and self._has_torchvision_labels(dataset_index)
-            and self.layout.target == (1,)
-            and type(first) is int
-        ):
-            return list(as_array(targets)[items.indices].tolist())
-        return [first, *(self._inspect_item(dataset_index, position) for position in range(1, len(items)))]
+        if targets is None or not len(targets) or type(label_without_tensor(targets[0])) is not int:
+            return []
+        return list(as_array(targets)[items.indices].tolist())
 
-    def _inspect_item(self, dataset_index: int, position: int) -> Any:
-        """Read one item of a dataset, record its input's shape, and return its label, or None if that is
-        nested.
-
-        Set `self.raw`, which turns preprocessing off, unless the item is one array with one label.
-        """
-        (item,) = self._read_required_items(dataset_index, [position])
-        collate_fn = self._collate_fns[dataset_index]
-        if collate_fn:
-            item = collate_fn([item])
-        inputs, y = self.layout.split(item, 1)
-        x: Any = next(iter(inputs.values()), None)
-        if collate_fn:
-            stacked = [getattr(value, "shape", ())[:1] == (1,) or _is_one_text(value) for value in (x, y)]
-            self.raw |= not all(stacked)
-            if stacked[0]:
-                x = x[0]
-            if stacked[1]:
-                y = y[0]
-        self.raw |= not (_is_array_like(x) and _is_array_like(y))
-        self.shapes.add(tuple(getattr(x, "shape", ())))
-        self.has_pixels |= hasattr(x, "getbands") or ("uint" in str(getattr(x, "dtype", "")) and x.ndim > 1)
-        if hasattr(y, "getbands"):  # a mask as an image of Pillow
-            return np.asarray(y)
-        is_numbers = self.raw and isinstance(y, list) and all(isinstance(value, Number) for value in y)
-        if is_numbers:
-            return np.array(y)
-        if _is_array_like(y):
-            return label_without_tensor(y)
-        return None
+    def _labels_in(self, dataset_index: int, scan: Scan) -> list[Any]:
+        """Return those labels of one dataset that are known after a scan."""
+        if not self.layout.target:
+            return [None] * (len(self.each[dataset_index]) - len(scan.missing))
+        labels = scan.fields[self.layout.target[0]].labels or []
+        if len(labels) == 1 and type(labels[0]) is int:
+            return self._listed_labels(dataset_index) or labels
+        return labels
 
 
-def _is_one_text(value: Any) -> bool:
-    """Return True for a list or tuple that contains exactly one string."""
-    return isinstance(value, list | tuple) and len(value) == 1 and isinstance(value[0], str)
+def _first_present(items: Items, positions: range) -> Any:
+    """Return the first item at these positions that is not None, if there is one."""
+    return next((item for position in positions for item in items.read([position]) if item is not None), None)
 
 
-def _is_array_like(value: Any) -> bool:
-    """Return True if a value could become one array of numbers or strings.
-
-    Mappings, packed sequences, and lists of mappings or of differently shaped tensors cannot.
-    """
-    if isinstance(value, Mapping) or hasattr(value, "batch_sizes"):
-        return False
-    if isinstance(value, tuple | list):
-        shapes = {tuple(getattr(entry, "shape", ())) for entry in value}
-        return len(shapes) <= 1 and not any(isinstance(entry, Mapping) for entry in value)
-    return True
+def _is_in_memory(dataset: Any) -> bool:
+    """Return True for a list or a `TensorDataset`, and for a `Subset` of one. Their scan reads no file."""
+    if hasattr(dataset, "indices") and hasattr(dataset, "dataset"):
+        return _is_in_memory(dataset.dataset)
+    return isinstance(dataset, list) or hasattr(dataset, "tensors")

@@ -22,6 +22,8 @@ import numpy as np
 
 from roleml.library.data.sources import Array
 
+#: the decision to read without workers and streams, and to keep all targets: see `compat.py`
+LOADS_AS_RELEASED = "loads_as_released"
 #: little-endian, so that the text means the same on every machine
 _INDEX_TYPE = "<i8"
 

@@ -96,14 +96,15 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
     shares = {name: parts.indices("train", at) for at, name in enumerate(names)}
     shares = shares or {"all": parts.indices("train")}
     if targets.task == "multilabel":
-        labels = targets.y.reshape(len(targets.y), len(targets.classes), -1).max(axis=2)
+        everything = np.arange(len(targets.y))
+        labels = targets.y if targets.counts is None else targets.counts.channel_means(everything) > 0
+        labels = labels.reshape(len(labels), len(targets.classes), -1).max(axis=2)
         counts = np.array([labels[share].sum(axis=0) for share in shares.values()])
+    elif targets.classes:
+        counts = np.array([targets.class_counts(share, len(targets.classes)) for share in shares.values()])
     else:
-        labels = targets.y if targets.classes else targets.strata
-        width = len(targets.classes) or labels.max() + 1
-        is_class = (labels >= 0) & (labels < width) & (labels != targets.ignored)
-        client_labels = (labels[share][is_class[share]].astype(int) for share in shares.values())
-        counts = np.array([np.bincount(each, minlength=width) for each in client_labels])
+        width = targets.strata.max() + 1
+        counts = np.array([np.bincount(targets.strata[share], minlength=width) for share in shares.values()])
     heights = np.ceil(counts / max(counts.max(), 1) * (len(marks) - 1)).astype(int)[:, :_MAX_CLASSES]
     shows_names = 0 < len(targets.classes) <= 10
     if shows_names:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Sequence
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +28,16 @@ def without_held_out(pieces: Sequence[Piece], held_out: Collection[Path]) -> lis
     """Remove the training files that are, or lie in, the `held_out` paths, unless none would remain."""
     if not held_out:
         return list(pieces)
-    kept = [piece for piece in pieces if not (_is_trained_on(piece) and _lies_in(piece.content, held_out))]
+    is_held_out_folder = cache(partial(_lies_in, held_out=held_out))
+    names = {path.name for path in held_out}
+
+    def is_held_out(content: Any) -> bool:
+        """Resolve only the folder of an ordinary file, since a folder may have a million images."""
+        if isinstance(content, Path) and content.name not in (*names, "..") and not content.is_symlink():
+            return is_held_out_folder(content.parent)
+        return _lies_in(content, held_out)
+
+    kept = [piece for piece in pieces if not (_is_trained_on(piece) and is_held_out(piece.content))]
     return kept if any(map(_is_trained_on, kept)) else list(pieces)
 
 

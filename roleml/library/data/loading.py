@@ -1,4 +1,4 @@
-"""Loading of samples for a model: their order, batches, transforms and prefetching."""
+"""Loading of samples for a model: their order, batches, transforms and workers."""
 
 from __future__ import annotations
 
@@ -13,6 +13,13 @@ from typing import Any
 
 import numpy as np
 
+import time
+from dataclasses import replace
+from functools import partial
+from roleml.library.data.workers import Job, Workers
+from roleml.library.data.sources import Source
+from roleml.library.data.options import ReadOptions
+from roleml.library.models.arrays import as_array
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.batches import combine, sampler_for
@@ -28,6 +35,17 @@ from roleml.shared.importing import load_definition
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.data")
+
+#: A larger array leaves a worker through shared memory, which is faster than a pipe.
+_SHARED_FROM_BYTES = 1 << 16
+
+
+def workers_for(source: Source, indices: Array, options: ReadOptions) -> Workers:
+    """Return the workers that the user has requested for the samples with these indices."""
+    if source.datasets is None:
+        return Workers(options.loader_workers or 0)
+    workers: Workers = source.datasets.workers(indices)
+    return workers
 
 
 class BatchTransform:
@@ -112,26 +130,44 @@ class Share:
     client: int | None = None
 
     def __init__(
-        self, take: Callable[[Array], Array], indices: Array, y: Array, schema: Schema, finish: BatchTransform
+        self, take: Callable[[Array], Array], indices: Array, y: Array | None, schema: Schema, finish: BatchTransform
     ) -> None:
-        """Create a lazily read dataset of the samples `indices`, whose labels are `y`.
+        """Create a lazily read dataset of the samples `indices`, whose labels are `y` if they are kept.
 
         `take` reads samples by their indices, and `finish` augments and normalises them.
         """
         self._take = take
         self.indices = indices
-        self.y = y
+        self.__y = y
         self.schema = schema
         self.finish = finish
         #: the names of the classes; a label is a position in this list
         self.classes = schema.classes
 
+    @property
+    def y(self) -> Array:
+        """The labels of all samples. If they are not kept in memory, as masks are not, this reads them."""
+        if self.__y is None:
+            self.__y = self.data.labels(self.indices)
+        return self.__y
+
+    @y.setter
+    def y(self, labels: Array) -> None:
+        self.__y = labels
+
+    @property
+    def is_raw(self) -> bool:
+        """True if the batches stay as the user's `collate_fn` makes them."""
+        return self.datasets is not None and bool(self.datasets.raw)
+
     def __len__(self) -> int:
         """Return the number of samples."""
         return len(self.indices)
 
-    def __getitem__(self, index: int) -> tuple[Any, Any]:
-        """Read one sample, transform and normalise it, and return it with its label."""
+    def __getitem__(self, index: int) -> Any:
+        """Read one sample, transform and normalise it, and return it with its label. A raw item stays."""
+        if self.is_raw:
+            return self.datasets.items(self.indices[[index]])[0]
         x, y = self.finish.pair(*self.read([index]))
         return x[0], y[0]
 
@@ -149,7 +185,8 @@ class Share:
         """Return a dataset with only the samples at these positions."""
         subset = copy.copy(self)
         subset.indices = self.indices[positions]
-        subset.y = self.y[positions]
+        if self.__y is not None:
+            subset.y = self.__y[positions]
         return subset
 
     def check_records(self) -> None:
@@ -164,7 +201,7 @@ class Share:
                 f"is records, which draws each record with the same chance, and the loader has the "
                 f"sampler {self.datasets.samplers[0]}; remove the sampler, and weight the loss instead",
             )
-        if self.datasets is not None and self.datasets.raw:
+        if self.is_raw:
             raise option_error(
                 "of",
                 "is records, which needs items that are pairs of one array and one label, all of the "
@@ -185,9 +222,13 @@ class Batches(DatasetBatchView):
         Only "train" is shuffled, in an order that depends on the client's number and `seed`.
         """
         is_training = part == "train"
+        datasets = share.datasets
+        batch_size = options.batch_size
+        if datasets is not None and not is_training:
+            batch_size = datasets.held_out_batch_size(share.indices) or batch_size
         super().__init__(
             share,
-            batch_size=options.batch_size,
+            batch_size=batch_size,
             drop_last=is_training and options.drop_last,
             combiner=combine,
             index_sampler=sampler_for(client, seed, shuffle=is_training and options.shuffle),
@@ -200,10 +241,19 @@ class Batches(DatasetBatchView):
         self.__min_batch_size = floors().least_rows if is_training else 1
         if is_training:
             floors().require_batches(options.batch_size)
-        datasets = share.datasets
+        self.__workers = Workers()
+        if share.data is not None:
+            self.__workers = workers_for(share.data.source, share.indices, share.data.options)
+        #: the number of worker processes that the user has requested
+        self.workers = self.__workers.count
+        #: the seconds that all passes have waited for the items of a dataset, or for files
+        self.waited_s = 0.0
+        self.__seed = f"{seed} {client or 0}"
+        #: the number of training passes with workers so far, which is part of each batch's seed
+        self.__passes = 0
         self.__uses_sampler = is_training and datasets is not None and datasets.has_sampler(share.indices)
         #: True if a pass draws numbers from the global generators
-        self.is_random = self.__uses_sampler or bool(datasets is not None and datasets.is_random)
+        self.is_random = self.__uses_sampler or bool(datasets and datasets.is_random and not self.workers)
         #: random items of the other parts are the same in each pass, so that tests can be compared
         self.__is_fixed = self.is_random and not is_training
 
@@ -239,42 +289,83 @@ class Batches(DatasetBatchView):
             return batches
         return iter(_join_small_batches(batches, self.__min_batch_size))
 
+    def state_dict(self) -> dict[str, Any]:
+        """Return the state from which the order and the random items of further passes follow."""
+        state = super().state_dict()
+        if self.workers and self.is_for_training:
+            state["passes"] = self.__passes
+        return state
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore a result of `state_dict`."""
+        super().load_state_dict(state_dict)
+        self.__passes = state_dict.get("passes", 0)
+
     def _batches(self) -> Iterator[Any]:
-        """Return an iterator that reads and transforms the batches of one epoch, with
-        prefetching if enabled.
-        """
-        if self.modifier is not identity or self.combiner is not combine:
-            return super()._batches()
+        """Return an iterator that reads and transforms the batches of one epoch."""
         if self.divider is None:
             return self.load(self._index_batches())
         return self.load(self.divider(self._index_batches))
 
     def load(self, index_batches: Iterable[list[int]]) -> Iterator[Any]:
-        """Return an iterator that reads and transforms the batches with these sample positions."""
+        """Return an iterator that reads and transforms the batches with these positions, which must end."""
         if self.modifier is not identity or self.combiner is not combine:
             return super().load(index_batches)
+        share = self.dataset
+        if self.workers:
+            batches = self.__load_in_workers(list(index_batches))
+        else:
+            batches = self.__load_here(index_batches)
+        if share.datasets is not None or (share.data is not None and share.data.source.files):
+            batches = self.__timed(batches)
+        return with_field_names(batches, share)
+
+    def __load_in_workers(self, index_batches: list[list[int]]) -> Iterator[Any]:
+        """Let torch's workers read the batches, each with its own seed. Only training has new seeds."""
+        share = self.dataset
+        seed = "test"
+        if self.is_for_training:
+            self.__passes += 1
+            seed = f"train {self.__seed} {self.__passes}"
+        jobs = [Job(batch, f"{seed} {number} {batch[0]}") for number, batch in enumerate(index_batches)]
+        workers = self.__workers
+        if self.prefetch:
+            workers = replace(workers, arguments={**workers.arguments, "prefetch_factor": self.prefetch})
+        # The workers of the user's loader do only its work, and so leave the numbers of `augment` as they are.
+        transforms = bool(share.data.options.loader_workers)
+        batches = workers.map(partial(_read_in_worker, share, transforms=transforms), jobs)
+        if share.is_raw:
+            return map(share.datasets.layout.split, batches, map(len, index_batches))
+        pairs = ((as_array(x), as_array(y)) for x, y in batches)
+        if transforms:
+            return pairs
+        return (share.finish.pair(x, y) for x, y in pairs)
+
+    def __load_here(self, index_batches: Iterable[list[int]]) -> Iterator[Any]:
+        """Read the batches in this process, with the global generators as they are."""
         share = self.dataset
         if self.prefetch:
             if self.is_for_training and share.datasets is not None and share.datasets.is_random:
                 warn_once(
                     logger,
                     "this run is not reproducible: the dataset draws random numbers, and 'prefetch' reads it "
-                    "in a thread beside the training; remove 'prefetch', or move the random steps to "
-                    "'augment'",
+                    "in a thread beside the training; replace 'prefetch' with 'loader_workers'",
                 )
             read = _prefetch(self.__read, index_batches, self.prefetch)
         else:
             read = map(self.__read, index_batches)
-        if share.datasets is not None and share.datasets.raw:
+        if share.is_raw:
             return read
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread
-        pairs = (share.finish.pair(x, y) for x, y in read)
-        if share.datasets is None:
-            return pairs
-        layout = share.datasets.layout
-        if 0 in layout.keys:  # the items are tuples, whose fields have no names
-            return pairs
-        return (NamedPair.of(pair, (*layout.columns, *layout.target)) for pair in pairs)
+        return (share.finish.pair(x, y) for x, y in read)
+
+    def __timed(self, batches: Iterator[Any]) -> Iterator[Any]:
+        """Yield the batches, and add the time until each one arrives to `waited_s`."""
+        asked_s = time.perf_counter()
+        for batch in batches:
+            self.waited_s += time.perf_counter() - asked_s
+            yield batch
+            asked_s = time.perf_counter()
 
     def __read(self, positions: list[int]) -> Any:
         """Read the samples at `positions` as one batch, before RoleML's transforms.
@@ -284,9 +375,34 @@ class Batches(DatasetBatchView):
         """
         share = self.dataset
         with rng_state.seeded(f"item {share.indices[positions[0]]}") if self.__is_fixed else nullcontext():
-            if share.datasets is not None and share.datasets.raw:
+            if share.is_raw:
                 return share.datasets.batch(share.indices[positions])
             return share.read(positions)
+
+
+def with_field_names(batches: Iterator[Any], share: Share) -> Iterator[Any]:
+    """Let preprocessed batches be read by the keys of their items, if these are dicts."""
+    if share.datasets is None or share.is_raw or 0 in share.datasets.layout.keys:
+        return batches
+    layout = share.datasets.layout
+    return (NamedPair.of(pair, (*layout.columns, *layout.target)) for pair in batches)
+
+
+def _read_in_worker(share: Share, positions: list[int], *, transforms: bool) -> Any:
+    """Read one batch, in a form that torch can send through shared memory and pin."""
+    import torch
+
+    if share.is_raw:
+        return share.datasets.collated(share.indices[positions])
+    pair = share.read(positions)
+    if transforms:
+        pair = share.finish.pair(*pair)
+    return [
+        torch.from_numpy(np.require(array, requirements="CW"))
+        if array.nbytes >= _SHARED_FROM_BYTES and array.dtype != object
+        else array
+        for array in pair
+    ]
 
 
 class FirstBatch:

@@ -13,7 +13,10 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, fields_of
-from roleml.library.data.datasets import Datasets, label_without_tensor
+from roleml.library.data.datasets import Datasets, ScanRules
+from roleml.library.data.scans import label_without_tensor
+from roleml.library.data.dataset_items import is_array
+from dataclasses import replace
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks
 from roleml.library.data.strings import name_of, some
@@ -22,6 +25,9 @@ from roleml.library.data.tables.source import TARGETS, read_tables
 from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
+
+#: the number of entries of an array that are checked at once, since it may be a memory map
+_CHECKED_ENTRIES = 1 << 20
 
 
 @dataclass
@@ -39,7 +45,7 @@ class _Samples:
     times: Array | None = None
 
 
-def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
+def read_objects(pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules | None = None) -> Source:
     """Join `(x, y)` arrays, datasets and DataLoaders into one indexed collection of samples.
 
     Each piece is one such object, with its client and split. Floats become float32.
@@ -51,8 +57,11 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     if options.raw:
         contents = list(map(_as_items, contents))
     itemised = [at for at, content in enumerate(contents) if _is_map_style(content, options)]
+    rules = rules or ScanRules()
+    if len(itemised) < len(pieces):  # the labels of arrays are whole, and all must have one form
+        rules = replace(rules, needs_classes=True, counts_targets=False)
     if itemised:
-        datasets = Datasets([contents[at] for at in itemised], options)
+        datasets = Datasets([pieces[at]._replace(content=contents[at]) for at in itemised], options, rules)
     else:
         datasets = None
     if (
@@ -78,7 +87,9 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         sample_sets = [
             of_datasets.get(at) or _wrap_object(content, options) for at, content in enumerate(contents)
         ]
-        source = _concatenate_samples(pieces, sample_sets, options)
+        if datasets is not None:
+            datasets.offsets = np.cumsum([0, *(each.size for each in sample_sets)])[itemised]
+        source = _concatenate_samples(pieces, sample_sets, options, datasets)
         arrays = (content[0] for content in contents if isinstance(content, tuple))
         if not options.pixel_range and (
             any(map(_is_integer_image_batch, arrays)) or (datasets and datasets.has_pixels)
@@ -127,30 +138,41 @@ def _refuse_arrays(_: Array) -> Array:
     raise ValueError("the items are not pairs of one array and one label; use a torch module, or a 'script'")
 
 
-def _concatenate_samples(
-    pieces: Sequence[Piece], sample_sets: Sequence[_Samples], options: ReadOptions
-) -> Source:
-    """Join several sets of samples and labels into one collection that is read on demand.
+class _JoinedSamples:
+    """The concatenation of several sets of samples, which are read on demand."""
 
-    `pieces[i]` names the split and the client of `sample_sets[i]`. Raise ValueError if all are empty, or
-    if their shapes differ.
-    """
-    sizes = [each.size for each in sample_sets]
-    non_empty = [each for each in sample_sets if each.size]
-    offsets = np.cumsum([0, *sizes])
-    bounds = offsets.tolist()
-    if not non_empty:
-        raise ValueError("the data have no samples")
+    def __init__(self, sets: Sequence[_Samples], options: ReadOptions) -> None:
+        self._sets = sets
+        self._options = options
+        self.offsets = np.cumsum([0, *(each.size for each in sets)])
+        self._bounds = self.offsets.tolist()
+        self.labels: Array | None = None
 
-    def gather(indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
-        """Read samples that may lie in several concatenated sets, and return them in the order of `indices`.
+    def take(self, indices: Array) -> Array:
+        """Return the samples with these indices, as one array."""
+        return self._gather(indices, self._read_samples)[0]
+
+    def take_pairs(self, indices: Array) -> tuple[Array, Array]:
+        """Return `(samples, labels)`. Each item is read once, so both match even if it is random."""
+        x, y = self._gather(indices, self._read_pairs)
+        return x, y
+
+    def first_sample(self, indices: Array) -> Array:
+        """Return a batch with the first of these samples. Raise ValueError if another has another shape."""
+        first = self.take(indices[:1])
+        _require_equal_shapes([first.shape[1:], *(self.take(at).shape[1:] for at in blocks(indices[1:], 1))])
+        return first
+
+    def _gather(self, indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
+        """Read samples that may lie in several sets, and return them in the order of `indices`.
 
         `read(set number, positions in that set)` returns arrays such as `(x, y)`. Each is joined over the
         sets.
         """
+        offsets = self.offsets
         wanted = indices.tolist()  # for the few indices of a batch, Python is faster than NumPy
-        first_set = bisect_right(bounds, min(wanted, default=0)) - 1
-        if wanted and max(wanted) < bounds[first_set + 1]:
+        first_set = bisect_right(self._bounds, min(wanted, default=0)) - 1
+        if wanted and max(wanted) < self._bounds[first_set + 1]:
             return list(read(first_set, indices - offsets[first_set]))
         set_indices = np.searchsorted(offsets, indices, side="right") - 1
         used_sets = sorted(set(set_indices.tolist()))
@@ -159,34 +181,45 @@ def _concatenate_samples(
         order = np.argsort(np.argsort(set_indices, kind="stable"))
         return [np.concatenate(arrays)[order] for arrays in zip(*results, strict=True)]
 
-    def take(indices: Array) -> Array:
-        """Return the samples with these indices into the concatenated sets, as one array."""
-        return gather(
-            indices,
-            lambda set_index, positions: (_stack_samples(sample_sets[set_index].take(positions), options),),
-        )[0]
+    def _read_samples(self, set_index: int, positions: Array) -> tuple[Array]:
+        return (_stack_samples(self._sets[set_index].take(positions), self._options),)
 
-    def read_pairs(set_index: int, positions: Array) -> tuple[Array, Array]:
-        """Return `(samples, labels)` at `positions` of one of the concatenated sets."""
-        pairs = sample_sets[set_index].pairs
-        if pairs is None:
-            assert labels is not None
-            return _stack_samples(sample_sets[set_index].take(positions), options), labels[
-                offsets[set_index] + positions
-            ]
-        x, y = pairs(positions)
-        return _stack_samples(x, options), _as_label_array(y, sample_sets[set_index].classes)
+    def _read_pairs(self, set_index: int, positions: Array) -> tuple[Array, Array]:
+        samples = self._sets[set_index]
+        if samples.pairs is not None:
+            return stack_pairs(*samples.pairs(positions), samples.classes, self._options)
+        assert self.labels is not None
+        (x,) = self._read_samples(set_index, positions)
+        return x, self.labels[self.offsets[set_index] + positions]
 
-    def take_pairs(indices: Array) -> tuple[Array, Array]:
-        """Return `(samples, labels)` for these indices.
 
-        Each item is read once, so both match even if it is random.
-        """
-        x, y = gather(indices, read_pairs)
-        return x, y
+def stack_pairs(x: Any, y: Any, classes: list[str] | None, options: ReadOptions) -> tuple[Array, Array]:
+    """Return the inputs and the labels of some items as two arrays."""
+    return _stack_samples(x, options), _as_label_array(y, classes)
 
-    with rng_state.seeded("data") if any(each.pairs for each in sample_sets) else nullcontext():
-        first = take(offsets[:-1][np.array(sizes) > 0])
+
+def _concatenate_samples(
+    pieces: Sequence[Piece], sample_sets: Sequence[_Samples], options: ReadOptions, datasets: Datasets | None
+) -> Source:
+    """Join several sets of samples and labels into one collection that is read on demand.
+
+    `pieces[i]` names the split and the client of `sample_sets[i]`. Raise ValueError if all are empty, or
+    if their shapes differ.
+    """
+    sizes = [each.size for each in sample_sets]
+    non_empty = [each for each in sample_sets if each.size]
+    if not non_empty:
+        raise ValueError("the data have no samples")
+    joined = _JoinedSamples(sample_sets, options)
+    first_indices = joined.offsets[:-1][np.array(sizes) > 0]
+    if datasets is None:
+        first = joined.first_sample(first_indices)
+    else:
+        form = (datasets.layout, options.size, options.grey, str(options.pixel_range))
+        if form not in datasets.findings:
+            with rng_state.seeded("data"):
+                datasets.findings[form] = datasets.workers().call(joined.first_sample, first_indices)
+        first = datasets.findings[form]
     labels = None
     if non_empty[0].labels is not None:
         label_arrays = [_as_label_array(each.labels, each.classes) for each in non_empty]
@@ -203,9 +236,11 @@ def _concatenate_samples(
         noun = "images"
     else:
         noun = "samples"
-    source = Source(noun, take, labels, *Source.places(pieces, sizes))
+    joined.labels = labels
+    source = Source(noun, joined.take, labels, *Source.places(pieces, sizes))
+    source.first_sample = first
     if labels is not None and any(each.pairs for each in sample_sets):
-        source.take_pairs = take_pairs
+        source.take_pairs = joined.take_pairs
     if labels is not None and labels.dtype == object:
         source.classes = list({name: None for each in non_empty for name in each.classes or ()}) or None
     if non_empty[0].owners is not None:
@@ -285,9 +320,9 @@ def _is_map_style(data: Any, options: ReadOptions) -> bool:
         return data.batch_sampler is not None and _has_indices(data.dataset)
     if hasattr(data, "column_names"):
         return is_itemised(data, options)
-    is_array = isinstance(data, tuple) or hasattr(data, "shape")
+    has_arrays = isinstance(data, tuple) or is_array(data)
     is_texts = isinstance(data, list) and (not data or isinstance(data[0], str))
-    return not is_array and not is_texts and _has_indices(data)
+    return not has_arrays and not is_texts and _has_indices(data)
 
 
 def _has_indices(data: Any) -> bool:
@@ -309,7 +344,7 @@ def _wrap_object(data: Any, options: ReadOptions) -> _Samples:
     column = image_column(data)
     if column:
         return _wrap_hugging_face_images(data, column, options)
-    if hasattr(data, "shape") or isinstance(data, list):
+    if is_array(data) or isinstance(data, list):
         return _wrap_arrays(data, None)
     if not hasattr(data, "__iter__"):
         raise ValueError(f"a {type(data).__name__} is not data; pass a path, (x, y), a table or a dataset")
@@ -335,7 +370,7 @@ def _wrap_arrays(x: Any, y: Any) -> _Samples:
     array = as_array(x)
     if array.dtype.kind != "f":
         return _Samples(size, array.__getitem__, y)
-    for block in blocks(np.arange(size)):
+    for block in blocks(np.arange(size), max(1, _CHECKED_ENTRIES // max(1, array[:1].size))):
         is_finite = np.isfinite(array[block])
         if not is_finite.all():
             non_finite = np.argwhere(~is_finite)
@@ -351,8 +386,12 @@ def _wrap_dataset(datasets: Datasets, dataset_index: int) -> _Samples:
     pairs = partial(datasets.read_pairs, dataset_index)
     labels = datasets.labels[dataset_index]
     return _Samples(
-        len(labels), lambda indices: pairs(indices)[0], labels, datasets.classes(dataset_index), pairs=pairs
+        len(labels), partial(_inputs_of, pairs), labels, datasets.classes(dataset_index), pairs=pairs
     )
+
+
+def _inputs_of(pairs: Callable[[Array], tuple[Any, Any]], positions: Array) -> Any:
+    return pairs(positions)[0]
 
 
 def _wrap_hugging_face_images(dataset: Any, column: str, options: ReadOptions) -> _Samples:

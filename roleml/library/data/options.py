@@ -238,6 +238,15 @@ class ReadOptions:
             python_type="str | Callable[..., Any]",
         ),
     ] = None
+    loader_workers: Annotated[
+        int | None,
+        Option(
+            "the processes that read a dataset or images for a client; by default its loader's num_workers",
+            group=HelpGroup.RUNNING,
+            in_tests="used",
+            minimum=0,
+        ),
+    ] = None
 
 
 @dataclass(frozen=True, kw_only=True)

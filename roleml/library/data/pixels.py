@@ -10,6 +10,11 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.workers import Job, Workers
+from roleml.library.data.tables.progress import ScanProgress
+from roleml.library.data.sources import blocks
+from collections.abc import Iterator
+from typing import NamedTuple
 from roleml.library.data.options import ReadOptions
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source
 from roleml.library.data.strings import some
@@ -33,6 +38,15 @@ logger = logging.getLogger("roleml.images")
 KEPT_BYTES = 256 << 20
 #: the share of red, green and blue in grey, as in Pillow (ITU-R 601-2)
 _LUMA = np.array([[0.299], [0.587], [0.114]], np.float32)
+
+
+class _Checked(NamedTuple):
+    """The result of decoding a file once: its resized pixels, or why it is unreadable, in short and in full."""
+
+    pixels: Array | None
+    has_more_pages: bool = False
+    reason: str = ""
+    cause: str = ""
 
 
 class ImageFiles:
@@ -60,19 +74,15 @@ class ImageFiles:
         multi_page_files = []
         brightest = 0.0
         free_bytes = KEPT_BYTES if self._options.keep else 0
-        for index, file in enumerate(self._files):
-            if index and index % 20_000 == 0:
-                logger.info("checked %d of %d images", index, len(self._files))
-            try:
-                image, has_more_pages = self._decode(file)
-            except UnreadableError as error:
-                damaged.append(f"{file} ({error})")
-                logger.info("%s is left out: %s", file, error.__cause__ or error)
+        for index, (pixels, has_more_pages, reason, cause) in enumerate(self._check_all()):
+            file = self._files[index]
+            if pixels is None:
+                damaged.append(f"{file} ({reason})")
+                logger.info("%s is left out: %s", file, cause)
                 source.parts[index] = LEFT_OUT
                 continue
             if has_more_pages:
                 multi_page_files.append(file)
-            pixels = _crop_and_resize(image, self._options, file)
             if pixels.dtype != np.uint8:
                 brightest = max(brightest, pixels.max())
             free_bytes = free_bytes - pixels.nbytes
@@ -92,6 +102,28 @@ class ImageFiles:
                 "the images with more than 8 bits are nearly black; if they use 12 of 16 bits, write "
                 "'pixel_range: [0, 4095]'"
             )
+
+    def _check_all(self) -> Iterator[_Checked]:
+        """Decode all files in order, with the workers of the option `loader_workers`, and log the progress."""
+        progress = ScanProgress(len(self._files), "images")
+        index_blocks = blocks(np.arange(len(self._files)), 32)
+        results: Iterator[list[_Checked]] = map(self._check_block, index_blocks)
+        if self._options.loader_workers:
+            jobs = [Job(block, "images") for block in index_blocks]
+            results = Workers(self._options.loader_workers).map(self._check_block, jobs)
+        for block in results:
+            progress.add(len(block))
+            yield from block
+
+    def _check_block(self, indices: Array) -> list[_Checked]:
+        return [self._check_file(self._files[index]) for index in indices]
+
+    def _check_file(self, file: Path) -> _Checked:
+        try:
+            image, has_more_pages = self._decode(file)
+        except UnreadableError as error:
+            return _Checked(None, reason=str(error), cause=str(error.__cause__ or error))
+        return _Checked(_crop_and_resize(image, self._options, file), has_more_pages)
 
     def _resized_pixels(self, index: int) -> Array:
         """Return one resized image, from the cache or from its file.

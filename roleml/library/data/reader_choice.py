@@ -13,6 +13,9 @@ from typing import Any
 
 import numpy as np
 
+from roleml.library.data.dataset_items import is_array
+from roleml.library.data.datasets import ScanRules
+from roleml.library.floors import floors
 from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.data_modules import loaders_of
@@ -46,11 +49,12 @@ _TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for 
 _BUILT_IN = ("digits", "mnist")
 
 
-def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool = False) -> Source:
+def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool = False, loads_as_released: bool = False, findings: Callable[[], dict[Any, Any]] = dict) -> Source:
     """Load a path or object with the reader that fits it, and return all samples, not yet split or divided.
 
     If the options `validation` and `test` name further data, their samples are included. Their files are
     taken out of the training data, unless a continued run of an earlier release `trains_on_held_out`.
+    For `loads_as_released`, see `compat.py`, and for `findings`, see `ScanRules`.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -84,16 +88,24 @@ def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool =
         raise option_error(
             "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
         )
+    rules = ScanRules(findings, needs_classes=_needs_classes(pieces, options))
+    if loads_as_released:
+        rules = ScanRules(findings, counts_targets=False)
+        options = replace(options, loader_workers=0)
     readers: dict[str, Callable[..., Source]] = {
         "tables": read_tables,
         "files of LEAF": read_leaf,
-        "arrays": read_objects,
+        "arrays": partial(read_objects, rules=rules),
     }
     if kinds == {"image folders"}:
         from roleml.library.data.image_folders import read_folders  # needs Pillow
 
         readers["image folders"] = partial(read_folders, held_out=excluded)
     samples = readers[kinds.pop()](pieces, options)
+    if options.loader_workers and samples.datasets is None and samples.noun != "images":
+        raise option_error(
+            "loader_workers", "is for images, and for datasets and loaders with a length; remove it"
+        )
     drop_samples_without_group_or_time(samples, options)
     samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
     samples.held_out_warning = samples.held_out_warning or warning_for_names(listed_paths or pieces)
@@ -105,6 +117,19 @@ def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool =
     if isinstance(source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
     return samples
+
+
+def divides_by_labels(options: DataOptions) -> bool:
+    """Return True if the samples are divided among the clients by their labels."""
+    return bool(set(options.ways) - {"by", "sizes"})
+
+
+def _needs_classes(pieces: Sequence[Piece], options: DataOptions) -> bool:
+    """Return True if a guess, the division into parts and clients, or a site's rule needs all labels."""
+    given_parts = {piece.part for piece in pieces}
+    holds_out = any(options.share(part) for part in ("validation", "test") if part not in given_parts)
+    knows_classes = options.classes and options.task in (None, "classification")
+    return not knows_classes or holds_out or divides_by_labels(options) or floors().min_count > 1
 
 
 def _listed_paths(source: Any) -> list[Piece]:
@@ -329,7 +354,7 @@ def _is_tuple_of_splits(value: Any) -> bool:
 def _is_xy_pair(value: list[Any] | tuple[Any, ...]) -> bool:
     """Tell whether a value is `(x, y)`, and not one sample or the data of two clients."""
     if len(value) != 2 or not all(
-        isinstance(entry, list | range) or getattr(entry, "shape", ()) for entry in value
+        isinstance(entry, list | range) or (is_array(entry) and entry.shape) for entry in value
     ):
         return False
     return isinstance(value, tuple) or (hasattr(value[0], "shape") and not is_frame(value[1]))
@@ -355,7 +380,7 @@ def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
             _is_data_source(entry, among_clients=True) or getattr(entry, "shape", ())
             for entry in value.values()
         )
-    is_dataset = hasattr(value, "__len__") and not hasattr(value, "shape") and not isinstance(value, range)
+    is_dataset = hasattr(value, "__len__") and not is_array(value) and not isinstance(value, range)
     return isinstance(value, os.PathLike) or is_frame(value) or is_dataset or is_data_module(value)
 
 

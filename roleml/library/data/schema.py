@@ -59,11 +59,13 @@ class Schema:
     #: for each channel of images or arrays, with the option `normalize`
     mean: list[float] = field(default_factory=list)
     std: list[float] = field(default_factory=list)
+    #: the number of entries of a target that is an image. It has no `target_mean` and `target_std`.
+    target_pixels: int = 0
 
     @property
     def outputs(self) -> int:
         """The number of outputs that a model needs."""
-        return len(self.classes) or len(self.target_mean)
+        return len(self.classes) or len(self.target_mean) or self.target_pixels
 
     @cached_property
     def digest(self) -> str:
@@ -82,7 +84,10 @@ class Schema:
 
     def to_dict(self) -> dict[str, Any]:
         """Serialise the schema to JSON types, as the data option `schema` takes it."""
-        return {**asdict(self), "shape": list(self.shape)}
+        content = {**asdict(self), "shape": list(self.shape)}
+        if not self.target_pixels:
+            del content["target_pixels"]
+        return content
 
     @staticmethod
     def of(given: Mapping[str, Any]) -> Schema:
@@ -118,7 +123,7 @@ class Schema:
             shape = (sum(each.width for each in inputs),)
         classes = _merge_names([each.classes for each in schemas])
         samples = int(np.sum(sizes))
-        return Schema(first.task, classes, shape, first.target, inputs, samples, *target, mean, std)
+        return Schema(first.task, classes, shape, first.target, inputs, samples, *target, mean, std, first.target_pixels)
 
 
 def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float]]:

@@ -55,7 +55,7 @@ class Source:
     noun: str
     #: returns the samples with these indices, as one array
     take: Callable[[Array], Array]
-    #: the labels as the data have them: numbers with NaN, or names with None
+    #: the labels as the data have them: numbers with NaN, or names with None; see also `target_counts.py`
     labels: Array | None
     #: each sample's split as the data define it: 0 (training), 1 (validation), 2 (test), or `LEFT_OUT`
     parts: Array
@@ -74,6 +74,8 @@ class Source:
     datasets: Any = field(default=None, init=False)
     #: returns samples and their labels from one reading, if an item may change from one reading to the next
     take_pairs: Callable[[Array], tuple[Array, Array]] | None = field(default=None, init=False)
+    #: a batch with one sample, if the reader has kept one
+    first_sample: Array | None = field(default=None, init=False)
     #: the names of the clients, if a list defines their order
     clients: list[str] = field(default_factory=list, init=False)
     #: for the options `group` and `time_column`: the `group_keys` of the samples, and their times with NaN
@@ -94,6 +96,11 @@ class Source:
         `collate_fn` makes them.
         """
         return self.datasets is not None and bool(self.datasets.raw)
+
+    @property
+    def is_scanned(self) -> bool:
+        """False if each dataset's first label stands for all of its `labels`, which no decision has needed."""
+        return self.datasets is None or bool(self.datasets.is_scanned)
 
     @staticmethod
     def places(pieces: Sequence[Piece], sizes: Sequence[int] | int = 1) -> tuple[Array, Array]:

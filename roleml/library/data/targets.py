@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from functools import cached_property
 from itertools import compress
 
 import numpy as np
 
+from roleml.library.data.target_counts import TargetCounts
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.library.data.strings import name_of, normalise_typography, some
@@ -46,6 +48,8 @@ def positions(names: Sequence[str], known: Sequence[str]) -> Array:
 class Targets:
     """The task, the class names, and the encoded labels `y` of all samples.
 
+    Unless the labels `are_whole`, `y` only stands for them: see `target_counts.py` and `Source.is_scanned`.
+
     Raises:
         ValueError: the labels do not fit the task or the classes.
     """
@@ -76,6 +80,11 @@ class Targets:
         #: the label that is not a class, if there is one
         self.ignored = options.ignore_index
         self._source = source
+        #: the counts of large targets, or None
+        self.counts: TargetCounts | None = None
+        if source.datasets is not None and source.labels is not None:
+            self.counts = source.datasets.counts
+        self.are_whole = self.counts is None and source.is_scanned
         task = schema.get("task") or options.task or source.task
         if source.raw:
             self._adopt_raw_labels(source.labels, task)
@@ -119,9 +128,35 @@ class Targets:
         y, self.strata[self.usable] = encode(labels[self.usable])
         self.y = np.zeros((size, *y.shape[1:]), y.dtype)
         self.y[self.usable] = y
-        if self.task == "classification" and y.ndim == 1:
+        if not source.is_scanned:
+            self.strata[:] = 0
+        elif self.task == "classification" and y.ndim == 1:
             is_class = y != self.ignored
             self._check_unseen_classes(name, source.parts[self.usable][is_class], y[is_class])
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        """The shape of one sample's label."""
+        return self.y.shape[1:] if self.counts is None else self.counts.shape
+
+    def class_counts(self, indices: Array, class_count: int) -> Array:
+        """Count each class in the labels of these samples. All counts are 0 if they are unknown."""
+        y = self.y[indices]
+        is_class = (y >= 0) & (y < class_count) & (y != self.ignored)
+        if self.are_whole:
+            return np.bincount(y[is_class].astype(int), minlength=class_count)
+        counts = None if self.counts is None else self.counts.counts(indices, y.shape[-1])
+        if counts is None:
+            return np.zeros(class_count, int)
+        weights = counts.reshape(y.shape)[is_class]
+        return np.bincount(y[is_class].astype(int), weights, class_count).astype(int)
+
+    def are_distributions(self, indices: Array, *, along_last: bool = False) -> bool:
+        """Tell whether the labels of these samples are one-hot or soft, along their first or last axis."""
+        if self.counts is not None:
+            return self.counts.are_distributions(indices, along_last=along_last)
+        y = self.y[indices]
+        return are_distributions(y.reshape(-1, y.shape[-1]) if along_last else y)
 
     def encode_again(self, indices: Array, labels: Array) -> Array:
         """Encode the `labels` that a dataset has just returned for the samples `indices`, as numbers for the
@@ -133,8 +168,12 @@ class Targets:
             ValueError: a label is not one of the classes.
         """
         assert self._source.labels is not None
-        if np.array_equal(labels, self._source.labels[indices]):
+        if self.counts is None and np.array_equal(labels, self._source.labels[indices]):
             return np.asarray(self.y[indices])
+        return self.encode(labels)
+
+    def encode(self, labels: Array) -> Array:
+        """Encode the labels of a batch. Raise ValueError if one is not among the classes."""
         if labels.shape[1:] == (1,):
             labels = labels[:, 0]
         if self.task != "classification":
@@ -143,13 +182,23 @@ class Targets:
             return self._multi_hot(labels)
         if labels.ndim > self.y.ndim:
             labels = labels.argmax(axis=1)
+        if self._keeps_numbers and labels.dtype.kind in "iu" and 0 <= labels.min() <= labels.max() < len(self.classes):
+            return labels.astype(np.int64, copy=False)  # this saves sorting a mask
         values, codes = _unique(labels)
         numbers = positions(self._class_names(values), self.classes)
-        for value in values[(numbers < 0) & (values != self.ignored)]:
+        ignored = self.ignored
+        if ignored is None and not self._source.is_scanned:
+            ignored = IGNORED
+        for value in values[(numbers < 0) & (values != ignored)].tolist():
             raise ValueError(f"the dataset gives the new label {value!r}; list all labels as 'classes'")
-        if self.ignored is not None:
-            numbers[values == self.ignored] = self.ignored
+        if ignored is not None:
+            numbers[values == ignored] = ignored
         return np.asarray(numbers[codes])
+
+    @cached_property
+    def _keeps_numbers(self) -> bool:
+        """True if the name of each class is its number."""
+        return self.classes == list(map(str, range(len(self.classes))))
 
     def _adopt_raw_labels(self, labels: Array | None, task: str | None) -> None:
         """Record the labels of batches that bypass preprocessing, and infer the task from them if `task` is
@@ -382,7 +431,7 @@ class Targets:
                 f"({some(self.classes)})"
             )
         lacking = [name for at, name in enumerate(self._listed_classes) if at not in numbers]
-        if lacking:
+        if lacking and self._source.is_scanned:
             self._warn_of_classes(f"{self._where} has no {self._noun} of the classes {some(lacking)}")
         return numbers
 
@@ -405,7 +454,8 @@ class Targets:
         mask.
         """
         if labels.ndim > 2 and labels.dtype != object:  # masks, with a channel for each label
-            channels = labels.shape[1] if labels.ndim > 3 else 1
+            shape = labels.shape[1:] if self.counts is None else self.counts.shape
+            channels = shape[0] if len(shape) > 2 else 1
             default_names = list(map(str, range(channels))) if channels > 1 else ["1"]
             self.classes = self.classes or default_names
             return labels.astype(np.float32), np.array(labels.reshape(len(labels), -1).any(axis=1), np.int32)

@@ -1,4 +1,4 @@
-"""Reports on a table that takes long to read."""
+"""Reports on data that take long to read."""
 
 from __future__ import annotations
 
@@ -39,3 +39,25 @@ class Progress:
         """
         self._rows = 0
         self._total = f" of {rows:,}"
+
+
+class ScanProgress:
+    """A count of scanned items, which is logged with the time left."""
+
+    def __init__(self, total: int, noun: str) -> None:
+        self._total = total
+        self._noun = noun
+        self._done = 0
+        self._began_s = time.monotonic()
+        self._due_s = self._began_s + _INTERVAL_S
+
+    def add(self, items: int) -> None:
+        """Count further items, and log the progress. The longer the scan takes, the rarer the lines."""
+        self._done += items
+        now_s = time.monotonic()
+        if now_s >= self._due_s and 0 < self._done < self._total:
+            spent_s = now_s - self._began_s
+            self._due_s = now_s + max(_INTERVAL_S, spent_s / 10)
+            left_s = spent_s * (self._total - self._done) / self._done
+            count = f"{self._done:,} of {self._total:,} {self._noun}"
+            logger.info("scanning the data: %s, about %.0f s left", count, left_s)
