@@ -201,6 +201,8 @@ class TrainKeywords(TypedDict, total=False):
     reader: str | Callable[..., Any] | None
     """your class or function that gets each path of the data, and returns a dataset, a loader, arrays, or a
     pair of them for training and testing."""
+    loader_workers: Integer | None
+    """the processes that read a dataset or images for a client; by default its loader's num_workers."""
     batch_size: Integer | None
     """the number of samples in a batch (default: 32)."""
     shuffle: bool | None

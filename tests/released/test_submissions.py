@@ -71,6 +71,7 @@ ACCEPTED: list[dict[str, Any]] = [
 #: the feature that a1609ed9 names in its refusal, and a run that needs it
 REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("reader", {"reader": "pandas.read_csv"}),
+    ("loader_workers", {"loader_workers": 0}),
     ("weights", {"start_from": "first"}),
     ("validate_every", {"validate_every": 2}),
     ("test_only", {"start_from": "first", "test_only": True}),

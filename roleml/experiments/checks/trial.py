@@ -4,20 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.experiments.short_form.description import Description, MethodDescription
 from roleml.experiments.short_form.models import build_once, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
+from roleml.library.data.options import PARTS
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.scoring.tally import SCORES
-from roleml.shared.errors import option_error
+from roleml.shared.errors import noted, option_error
 from roleml.shared.suggestions import did_you_mean
 
 
@@ -45,8 +46,24 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
             Algorithm.entries.put(algorithm, Entries.of(model))
             algorithm.travelling(model.get_params())
             if method.metric is not None and data is not None and data.size("validation"):
-                _require_metric(plan, method, model.test(list(islice(data.batches("validation"), 1))))
+                _require_metric(plan, method, model.test(list(data.first_batch("validation"))))
+            if data is not None and data.source.datasets is not None and not plan.options.script:
+                # the user's own test may need a whole part, as an AUC needs both classes
+                is_plain = (
+                    description.model.element.get("class") == "torch-module" and not plan.options.evaluate
+                )
+                _try_held_out_datasets(data, model if is_plain else None)
     return model
+
+
+def _try_held_out_datasets(data: Data, model: Any) -> None:
+    """Read one batch of each dataset for validation or test, and test the model on it, unless it is None."""
+    for part in ("validation", "test"):
+        if PARTS.index(part) in data.source.parts and data.size(part):
+            with rng_state.preserved(), noted(f"this tried the first batch of the part {part!r}"):
+                batches = list(data.first_batch(part))
+                if model is not None:
+                    model.test(batches)
 
 
 def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) -> Any:

@@ -195,8 +195,12 @@ class Decisions:
         """Return the options with which a resumed run trains on the files that it began with."""
         if self.seed is None:
             return dict(reading)
-        from roleml.library.data.compat import decisions_of_held_out_files  # needs NumPy
+        from roleml.library.data.compat import (
+            decisions_of_held_out_files,
+            decisions_of_loading,
+        )  # needs NumPy
 
+        reading = _with_decisions(reading, decisions_of_loading({"seed": self.seed, **reading}, self.data))
         return _with_decisions(
             reading, decisions_of_held_out_files({"seed": self.seed, **reading}, self.checksum)
         )

@@ -56,7 +56,7 @@ def _needs_ignore_index(data: Data | None, ignore_index: int) -> bool:
     labels = data.source.labels
     if labels is not None and labels.dtype != object and (labels == ignore_index).any():
         return True
-    return ignore_index != IGNORED and data.source.raw
+    return ignore_index != IGNORED and (data.source.raw or not data.source.is_scanned)
 
 
 def _labels_are_binary_masks(plan: Plan, data: Data, loss: Any) -> bool:

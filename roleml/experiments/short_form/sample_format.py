@@ -53,7 +53,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     if plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
         with not_warning(data.warnings):
             module_arguments = _trial_results(rehearsed_model(plan).arguments, plan)
-    return SampleFormat(data.schema.to_dict(), options, module_arguments)
+    return SampleFormat(data.schema.for_sites().to_dict(), options, module_arguments)
 
 
 def format_of_stored_model(plan: Plan) -> SampleFormat | None:

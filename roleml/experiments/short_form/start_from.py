@@ -156,7 +156,7 @@ class EarlierModel:
 
     def _has_fitting_target(self, data: Data | None) -> bool:
         """Return True if the data could be read, and have as many regression targets as the saved model."""
-        return data is not None and len(data.schema.target_mean) == len(self.schema.target_mean)
+        return data is not None and data.schema.target_size == self.schema.target_size
 
     def _with_model_schema(self, options: Mapping[str, Any]) -> dict[str, Any]:
         """Return the options for reading data, with the saved model's schema as the option `schema`."""

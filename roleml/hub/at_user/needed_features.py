@@ -23,6 +23,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
     modules = [model for model in models if value_at(model, "class") in TORCH_WRAPPERS]
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
+        "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
         "test_only": "tester" in map(class_of, roles),
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),

@@ -36,6 +36,7 @@ MOST_WEIGHT_BYTES = 1 << 30
 #: The values of `Study.needs` that this version supports.
 FEATURES = (
     "reader",
+    "loader_workers",
     "test_only",
     "weights",
     "objects",

@@ -74,7 +74,7 @@ class FormatDescriber(TermClient):
         if arguments:  # the mean of the target stays here, so a Lightning module learns the real numbers
             arguments.pop("scale", None)
         own = plan.schema
-        targets = len(own.target_mean) or own.target_pixels
+        targets = own.target_size
         schema = Schema(
             own.task, own.classes, own.shape, target_mean=[0.0] * targets, target_std=[1.0] * targets
         )

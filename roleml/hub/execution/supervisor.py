@@ -18,7 +18,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from roleml.library.floors import LOADER_WORKERS
 from roleml.hosting.foreground import NO_BROKER, describe
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.formats import checked_content
@@ -26,6 +25,7 @@ from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest
+from roleml.library.floors import LOADER_WORKERS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
 from roleml.messaging.rabbitmq.url import BrokerURL

@@ -32,6 +32,7 @@ class ClientTable:
     """
 
     def __init__(self, data: Data, client: int | str | None = None) -> None:
+        data = data.collected()
         source, schema = data.source, data.schema
         if len(schema.shape) != 1:
             raise ValueError(f"{data.name} has {source.noun}; statistics and trees need a table")

@@ -8,7 +8,7 @@ import numpy as np
 
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.sources import Array
-from roleml.library.models.arrays import are_distributions, one_hot_axis_of
+from roleml.library.models.arrays import is_image_shape, one_hot_axis_of
 
 #: A class is rare below this share of an average class: with two classes, below 20% of the samples.
 _RARE_FRACTION = 0.4
@@ -59,6 +59,8 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
     if schema.task != "regression":
         return None
     errors = (tested - train.mean(axis=0, dtype=float)).reshape(len(tested), -1)
+    if is_image_shape(data.targets.shape):  # all pixels are one column, as in the scores of the model
+        errors = errors.reshape(-1, 1)
     scores |= {"mae": np.abs(errors).mean(), "rmse": np.sqrt(np.square(errors).mean(axis=0)).mean()}
     return Baseline("the mean of the training part", {name: float(score) for name, score in scores.items()})
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import copy
 import logging
+import math
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import cached_property, partial
@@ -17,11 +18,6 @@ from typing import Any
 
 import numpy as np
 
-import math
-from roleml.library.data.target_counts import is_image_shape
-from roleml.library.data.reader_choice import divides_by_labels
-from roleml.library.data.workers import Job
-from roleml.library.models.arrays import as_array
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.cache import Cache
@@ -40,17 +36,22 @@ from roleml.library.data.options import (
 )
 from roleml.library.data.parts import Parts
 from roleml.library.data.preparation import Preparation
-from roleml.library.data.reader_choice import open_source
+from roleml.library.data.reader_choice import divides_by_labels, open_source
 from roleml.library.data.sample_hashes import checksum
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.shown_warnings import not_warning
 from roleml.library.data.site_rules import apply_min_count, require_client
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
+from roleml.library.data.stream_batches import StreamBatches
+from roleml.library.data.streams import FIRST_ITEMS, divides_anew
 from roleml.library.data.strings import some
 from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
+from roleml.library.data.target_counts import is_large_image
 from roleml.library.data.targets import Targets
+from roleml.library.data.workers import Job
 from roleml.library.floors import floors
+from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named, with_objects
@@ -83,6 +84,8 @@ class Data:
         self.targets = targets = Targets(name, source, options)
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
+        #: for streams: reads them to their end, and returns the data with all of their samples
+        self._collect: Callable[[], Data] | None = None
         #: the results of `sample` that workers have read, by their size
         self._samples: dict[int, Any] = {}
         if stored_parts is None:
@@ -104,6 +107,10 @@ class Data:
             )
         self.schema = replace(self.schema, shape=shape)
         self._inputs_error = self._missing_inputs_error()
+
+    def collected(self) -> Data:
+        """Return these data with an index for each sample. Streams are read to their end for that."""
+        return self if self._collect is None else self._collect()
 
     def require_division(self) -> None:
         """Raise ValueError if `alpha` or `classes_per_client` is set, but the labels cannot divide the
@@ -142,6 +149,8 @@ class Data:
         This also logs the warnings about the data. Raise ValueError if the split does not exist, or if a
         file lacks an input column.
         """
+        if part == "all" and self._collect is not None:
+            return self._collect().share(part, client)
         if self._inputs_error:
             raise ValueError(self._inputs_error)
         if not len(self.parts.indices(part)) and (part == "train" or not self.options.share(part)):
@@ -163,6 +172,7 @@ class Data:
         if self.clients:
             share.client = self.clients.index(client) if isinstance(client, str) else client
         share.datasets = self.source.datasets
+        share.is_stream = part == "train" and self.source.is_streamed
         return share
 
     def labels(self, indices: Array) -> Array:
@@ -187,6 +197,12 @@ class Data:
             self.log_leaks()
         if isinstance(client, str):
             client = self.clients.index(client)
+        return self._batches_of(share, part, client)
+
+    def _batches_of(self, share: Share, part: str, client: int | None) -> Batches:
+        """Return a share in batches, with the order and the random items of the client with this number."""
+        if share.is_stream:
+            return StreamBatches(share, self.options, client, self.options.seed)
         return Batches(share, part, self.options, client, self.options.seed)
 
     def sample(self, size: int) -> Any:
@@ -201,11 +217,17 @@ class Data:
                 (self._samples[size],) = first
             return copy.deepcopy(self._samples[size])
 
+    def first_batch(self, part: str) -> Batches:
+        """Return batches that consist of only the first one of "validation" or "test"."""
+        whole = self.batches(part)
+        first = whole.dataset.subset(np.arange(min(whole.batch_size, len(whole))))
+        return Batches(first, part, self.options, None, 0)
+
     def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:
         """Return the preprocessed samples and labels of the split `part`, for one client or for
         all clients.
         """
-        share = self.share(part, client)
+        share = self.collected().share(part, client)
         if not len(share):
             return np.empty((0, *self.schema.shape), np.float32), share.y
         return share.finish.pair(*share.read(np.arange(len(share))))
@@ -319,7 +341,9 @@ class Data:
         """
         decisions: dict[str, Any] = {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
         datasets = self.source.datasets
-        if datasets is not None and (datasets.workers().count or not self.targets.are_whole):
+        if datasets is not None and (
+            datasets.workers().count or datasets.are_streams or not self.targets.are_whole
+        ):
             decisions[LOADS_AS_RELEASED] = False
         return decisions
 
@@ -405,8 +429,13 @@ class Data:
             )
         if datasets.raw and self.schema.task != "custom" and not self.options.task:
             yield f"the target is read for {self.schema.task}; else set 'task'"
+        if datasets.are_streams:
+            yield (
+                f"these numbers describe each stream's first {FIRST_ITEMS} items; an epoch reads a stream "
+                "to its end, so an endless one needs 'local_steps'"
+            )
         if not datasets.is_scanned:
-            yield "with 'classes', the items are not scanned, so the run has no baseline or counts of classes"
+            yield "with 'classes', the items are not scanned, so the run has no baseline"
         if datasets.has_sampler(self.indices("train")):
             yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
 
@@ -422,9 +451,7 @@ class Data:
                     raise option_error(name, "has no effect on raw batches; do this in the dataset")
         if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
             return []
-        return BatchTransform(self.schema, "train", options).warnings(
-            self.schema.shape, self.targets.shape
-        )
+        return BatchTransform(self.schema, "train", options).warnings(self.schema.shape, self.targets.shape)
 
     def _require_table(self) -> TableSource:
         """Return the table that these data were read from. Raise ValueError if they are not a table."""
@@ -442,7 +469,7 @@ class Data:
         if not len(train):
             raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
         schema = Schema(targets.task, targets.classes, target=source.target, samples=len(train))
-        if targets.task == "regression" and (targets.counts or is_image_shape(targets.shape)):
+        if targets.task == "regression" and (targets.counts or is_large_image(targets.shape)):
             schema = replace(schema, target_pixels=math.prod(targets.shape))
         elif targets.task == "regression":
             _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
@@ -508,16 +535,17 @@ def read(source: Any, **options: Any) -> Data:
         FileNotFoundError: a path does not exist.
         ValueError: the data cannot be read, are ambiguous, or do not fit an option.
     """
-    return _read_cached(source, options, anew=not _are_paths(source))
+    return _read_cached(
+        source, options, anew=not (isinstance(source, str | os.PathLike) or _are_files(source))
+    )
 
 
-def _are_paths(source: Any) -> bool:
-    """Return True for a path or the name of an object, and for a list or dict of existing paths."""
+def _are_files(source: Any) -> bool:
+    """Return True for an existing path, and for a list or dict of them."""
     if isinstance(source, dict):
         source = list(source.values())
-    if isinstance(source, list):
-        return all(isinstance(each, str | os.PathLike) and os.path.exists(each) for each in source)
-    return isinstance(source, str | os.PathLike)
+    paths = source if isinstance(source, list) else [source]
+    return all(isinstance(path, str | os.PathLike) and os.path.exists(path) for path in paths)
 
 
 def shared(source: Any, **options: Any) -> Data:
@@ -560,7 +588,7 @@ def batches(
     own = data.batches(part, client)
     if shuffled_as is None:
         return own
-    return Batches(own.dataset, part, data.options, shuffled_as, data.options.seed)
+    return data._batches_of(own.dataset, part, shuffled_as)
 
 
 def table(
@@ -602,9 +630,9 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         is_path = isinstance(source, str | os.PathLike)
         name = os.fspath(source) if is_path else "the data"
         read_key = [token, reader_token, *(getattr(options, option) for option in _READ_OPTIONS)]
-        read_key.append(bool(options.classes) and divides_by_labels(options))
-        if not (is_path and os.path.exists(source)):  # a function is called for each client
-            read_key.append(options.clients)
+        if options.reader is not None or not _are_files(source):
+            # a function is called for each client, and the division decides on scans and streams
+            read_key += [options.clients, divides_by_labels(options), divides_anew(options)]
         sources = [source, options.test, options.validation]
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
         old_ways = {way: decisions.get(way, False) for way in ("trains_on_held_out", LOADS_AS_RELEASED)}
@@ -617,9 +645,20 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         data = _data_cache.get(
             samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
         )
+        if samples.is_streamed:
+            data._collect = partial(_collect_streams, source, options)
     data = copy.copy(data)
     data.options = options
     return data
+
+
+def _collect_streams(source: Any, options: DataOptions) -> Data:
+    """Read streams to their end, once in a process, for work that needs all samples at once."""
+
+    def collect() -> Data:
+        return Data("the data", open_source(source, options, loads_as_released=True), options)
+
+    return _data_cache.get(source, vars(options), collect)
 
 
 def _decode_stored_decisions(text: str | None, source: Any) -> Mapping[str, Any]:

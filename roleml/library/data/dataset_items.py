@@ -13,11 +13,11 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.workers import Workers
 from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.sources import Array
 from roleml.library.data.strings import some
+from roleml.library.data.workers import Workers
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import LABELS, Inputs, RawBatch
 from roleml.shared.errors import add_note, option_error
@@ -176,9 +176,7 @@ def new_batches(
     Raises:
         ValueError: the items lack the fields that the model gets.
     """
-    if isinstance(samples, tuple | Mapping) or (
-        is_array(samples) and not hasattr(samples, "features")
-    ):
+    if isinstance(samples, tuple | Mapping) or (is_array(samples) and not hasattr(samples, "features")):
         fields = fields_of(samples)
         rows = zip(*fields.values(), strict=True)
         if 0 in fields:

@@ -8,27 +8,25 @@ give *raw* batches, which stay as `collate_fn` makes them.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby, pairwise
 from numbers import Number
 from typing import Any
 
 import numpy as np
 
-from roleml.library.data.scans import Scan, Scanner, is_list_of_numbers, label_without_tensor
-from roleml.library.data.target_counts import ItemCounts, TargetCounts
-from roleml.library.data.workers import Job, Workers
-from roleml.library.data.tables.progress import ScanProgress
-from roleml.library.data.sources import Piece
-import zlib
-from dataclasses import dataclass
-from collections.abc import Callable
-from itertools import groupby
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, Items, collate, fields_of, next_draws
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import Array
+from roleml.library.data.scans import Scan, Scanner, is_list_of_numbers, label_without_tensor
+from roleml.library.data.sources import Array, Piece
+from roleml.library.data.streams import StoredItems
 from roleml.library.data.strings import name_of, some
+from roleml.library.data.tables.progress import ScanProgress
+from roleml.library.data.target_counts import ItemCounts, TargetCounts
+from roleml.library.data.workers import Job, Workers
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import IGNORED, RawBatch
 from roleml.shared.errors import option_error
@@ -68,9 +66,13 @@ class Datasets:
             for items in self.each:  # else one part or client would get the samples of another
                 if items.sampler is not None and sum(each.dataset is items.dataset for each in self.each) > 1:
                     items.drop_undrawn_items()
+        #: True if the training items only stand for streams: see `streams.py`
+        self.are_streams = any(isinstance(items.dataset, StoredItems) for items in self.each)
         custom_collate = next((each.collate for each in self.each if each.collate), None)
         self._collate_fns = [each.collate if each.is_loader else custom_collate for each in self.each]
-        selection = tuple((zlib.crc32(each.indices.tobytes()), bool(each.workers.count)) for each in self.each)
+        selection = tuple(
+            (zlib.crc32(each.indices.tobytes()), bool(each.workers.count)) for each in self.each
+        )
         #: the results of reading these items earlier in the run
         self.findings: dict[Any, Any] = rules.findings().setdefault((selection, rules.counts_targets), {})
 
@@ -116,7 +118,9 @@ class Datasets:
         """Scan the first `sizes[i]` items of each dataset, unless an earlier scan has kept their labels."""
         scans: list[Scan]
         scans, self.is_random = self.findings.get(sizes, ([], False))
-        if scans and all(scan.fields[key].labels is not None for scan in scans for key in self.layout.target[:1]):
+        if scans and all(
+            scan.fields[key].labels is not None for scan in scans for key in self.layout.target[:1]
+        ):
             return scans
         scans = [scanner((number, ())) for number in range(len(sizes))]
         progress = ScanProgress(sum(sizes), "items")
@@ -178,7 +182,7 @@ class Datasets:
             self.labels = np.split(self.counts.values(), np.cumsum(list(map(len, self.each)))[:-1])
 
     def _loaders_keep_shapes_apart(self, shapes: Sequence[set[tuple[int, ...]]]) -> bool:
-        """Tell whether no batch mixes the datasets' shapes, as with patches to train and whole scans to test."""
+        """Tell whether no batch mixes shapes, as with patches to train and whole scans to test."""
         for_training: set[tuple[int, ...]] = set()
         for items, own, is_held_out in zip(self.each, shapes, self._is_held_out, strict=True):
             if getattr(items.loader, "batch_size", None) == 1:
@@ -202,7 +206,9 @@ class Datasets:
         )
         if len(counts.shapes) > 1 and not self.raw:
             noun, shapes = ("samples", self.shapes) if len(self.shapes) > 1 else ("labels", counts.shapes)
-            raise ValueError(f"the {noun} have different shapes, {some(sorted(shapes), 3)}; resize or pad them")
+            raise ValueError(
+                f"the {noun} have different shapes, {some(sorted(shapes), 3)}; resize or pad them"
+            )
         return counts
 
     def workers(self, indices: Array | None = None) -> Workers:
@@ -213,7 +219,9 @@ class Datasets:
     def held_out_batch_size(self, indices: Array) -> int | None:
         """Return the smallest batch size of the loaders for validation or test that have these samples."""
         loaders = (self.each[at].loader for at in self.numbers_of(indices) if self._is_held_out[at])
-        sizes = (getattr(loader.batch_sampler, "batch_size", None) for loader in loaders if loader is not None)
+        sizes = (
+            getattr(loader.batch_sampler, "batch_size", None) for loader in loaders if loader is not None
+        )
         return min(filter(None, sizes), default=None)
 
     def numbers_of(self, indices: Array) -> list[int]:
@@ -390,7 +398,7 @@ def _first_present(items: Items, positions: range) -> Any:
 
 
 def _is_in_memory(dataset: Any) -> bool:
-    """Return True for a list or a `TensorDataset`, and for a `Subset` of one. Their scan reads no file."""
+    """Return True for a list or a `TensorDataset`, and for a `Subset` of one. Their scan is cheap."""
     if hasattr(dataset, "indices") and hasattr(dataset, "dataset"):
         return _is_in_memory(dataset.dataset)
-    return isinstance(dataset, list) or hasattr(dataset, "tensors")
+    return isinstance(dataset, list | StoredItems) or hasattr(dataset, "tensors")

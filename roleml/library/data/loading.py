@@ -4,31 +4,30 @@ from __future__ import annotations
 
 import copy
 import logging
+import secrets
+import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
+from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any
 
 import numpy as np
 
-import time
-from dataclasses import replace
-from functools import partial
-from roleml.library.data.workers import Job, Workers
-from roleml.library.data.sources import Source
-from roleml.library.data.options import ReadOptions
-from roleml.library.models.arrays import as_array
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.batches import combine, sampler_for
 from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
-from roleml.library.data.options import BatchOptions, listed
+from roleml.library.data.options import BatchOptions, ReadOptions, listed
 from roleml.library.data.schema import Schema
-from roleml.library.data.sources import Array, extra
+from roleml.library.data.sources import Array, Source, extra
 from roleml.library.data.views import DatasetBatchView, identity
+from roleml.library.data.workers import Job, Workers
 from roleml.library.floors import floors
+from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import NamedPair
 from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
@@ -126,11 +125,18 @@ class Share:
     data: Any = None
     #: the `Datasets` whose items the samples are
     datasets: Any = None
+    #: True if the samples are only the first ones of a stream
+    is_stream = False
     #: the number of the client that has the samples, from 0; None for those of all clients
     client: int | None = None
 
     def __init__(
-        self, take: Callable[[Array], Array], indices: Array, y: Array | None, schema: Schema, finish: BatchTransform
+        self,
+        take: Callable[[Array], Array],
+        indices: Array,
+        y: Array | None,
+        schema: Schema,
+        finish: BatchTransform,
     ) -> None:
         """Create a lazily read dataset of the samples `indices`, whose labels are `y` if they are kept.
 
@@ -166,6 +172,8 @@ class Share:
 
     def __getitem__(self, index: int) -> Any:
         """Read one sample, transform and normalise it, and return it with its label. A raw item stays."""
+        if self.is_stream:
+            raise TypeError("the samples of a stream have no index; iterate over its batches")
         if self.is_raw:
             return self.datasets.items(self.indices[[index]])[0]
         x, y = self.finish.pair(*self.read([index]))
@@ -189,12 +197,37 @@ class Share:
             subset.y = self.__y[positions]
         return subset
 
+    def read_records(self, index_batches: Sequence[list[int]]) -> Iterator[list[Any]]:
+        """Yield the items of each batch. Each is read alone, since a `collate_fn` may mix records.
+
+        Workers get secret seeds: with known ones, a record would decide the random numbers of the next.
+        """
+        workers = self.requested_workers()
+        if not workers.count:
+            return map(self.__items, index_batches)
+        return workers.map(self.__items, [Job(batch, secrets.token_hex()) for batch in index_batches])
+
+    def __items(self, positions: list[int]) -> list[Any]:
+        return [self[position] for position in positions]
+
+    def requested_workers(self) -> Workers:
+        """Return the workers that the user has requested for these samples."""
+        if self.data is None:
+            return Workers()
+        return workers_for(self.data.source, self.indices, self.data.options)
+
     def check_records(self) -> None:
         """Raise ValueError if this dataset cannot be used with record-level differential privacy.
 
         That needs `(array, label)` items of one shape, each drawn with the same probability, so no custom
         sampler.
         """
+        if self.is_stream:
+            raise option_error(
+                "of",
+                "is records, which draws each record with the same chance, and a stream has its own order; "
+                "use a dataset with an index, or protect whole clients",
+            )
         if self.datasets is not None and self.datasets.has_sampler(self.indices):
             raise option_error(
                 "of",
@@ -241,9 +274,7 @@ class Batches(DatasetBatchView):
         self.__min_batch_size = floors().least_rows if is_training else 1
         if is_training:
             floors().require_batches(options.batch_size)
-        self.__workers = Workers()
-        if share.data is not None:
-            self.__workers = workers_for(share.data.source, share.indices, share.data.options)
+        self.__workers = share.requested_workers()
         #: the number of worker processes that the user has requested
         self.workers = self.__workers.count
         #: the seconds that all passes have waited for the items of a dataset, or for files
@@ -331,7 +362,7 @@ class Batches(DatasetBatchView):
         workers = self.__workers
         if self.prefetch:
             workers = replace(workers, arguments={**workers.arguments, "prefetch_factor": self.prefetch})
-        # The workers of the user's loader do only its work, and so leave the numbers of `augment` as they are.
+        # The workers of the user's loader do only its work, so `augment` keeps its random numbers.
         transforms = bool(share.data.options.loader_workers)
         batches = workers.map(partial(_read_in_worker, share, transforms=transforms), jobs)
         if share.is_raw:
@@ -378,6 +409,13 @@ class Batches(DatasetBatchView):
             if share.is_raw:
                 return share.datasets.batch(share.indices[positions])
             return share.read(positions)
+
+
+def records_in(dataset: Any, index_batches: Sequence[list[int]]) -> Iterator[list[Any]]:
+    """Yield the items of each batch of any dataset, for a training that protects records."""
+    if isinstance(dataset, Share):
+        return dataset.read_records(index_batches)
+    return ([dataset[index] for index in batch] for batch in index_batches)
 
 
 def with_field_names(batches: Iterator[Any], share: Share) -> Iterator[Any]:

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 import numpy as np
 
 from roleml.core.actor import rng_state
-from roleml.library.data.dataset_items import FieldLayout, fields_of
+from roleml.library.data.dataset_items import FieldLayout, fields_of, is_array
 from roleml.library.data.datasets import Datasets, ScanRules
-from roleml.library.data.scans import label_without_tensor
-from roleml.library.data.dataset_items import is_array
-from dataclasses import replace
 from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.scans import label_without_tensor
 from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import as_cell

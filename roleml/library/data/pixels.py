@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
-from roleml.library.data.workers import Job, Workers
-from roleml.library.data.tables.progress import ScanProgress
-from roleml.library.data.sources import blocks
-from collections.abc import Iterator
-from typing import NamedTuple
 from roleml.library.data.options import ReadOptions
-from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source
+from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.strings import some
+from roleml.library.data.tables.progress import ScanProgress
+from roleml.library.data.workers import Job, Workers
 
 try:
     from PIL import ExifTags, Image, ImageOps
@@ -41,7 +38,7 @@ _LUMA = np.array([[0.299], [0.587], [0.114]], np.float32)
 
 
 class _Checked(NamedTuple):
-    """The result of decoding a file once: its resized pixels, or why it is unreadable, in short and in full."""
+    """A file's resized pixels, or a short and a full reason why it is unreadable."""
 
     pixels: Array | None
     has_more_pages: bool = False
@@ -104,7 +101,7 @@ class ImageFiles:
             )
 
     def _check_all(self) -> Iterator[_Checked]:
-        """Decode all files in order, with the workers of the option `loader_workers`, and log the progress."""
+        """Decode all files in order, with any `loader_workers`, and log the progress."""
         progress = ScanProgress(len(self._files), "images")
         index_blocks = blocks(np.arange(len(self._files)), 32)
         results: Iterator[list[_Checked]] = map(self._check_block, index_blocks)

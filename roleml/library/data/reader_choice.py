@@ -13,12 +13,11 @@ from typing import Any
 
 import numpy as np
 
-from roleml.library.data.dataset_items import is_array
-from roleml.library.data.datasets import ScanRules
-from roleml.library.floors import floors
 from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
 from roleml.library.data.data_modules import loaders_of
+from roleml.library.data.dataset_items import is_array
+from roleml.library.data.datasets import ScanRules
 from roleml.library.data.folder_layout import PART_NAMES, PlacedFile, detect_splits, files_in
 from roleml.library.data.held_out_clients import (
     held_out_paths,
@@ -33,9 +32,11 @@ from roleml.library.data.object_reader import image_column, is_itemised, read_ob
 from roleml.library.data.options import DataOptions
 from roleml.library.data.site_rules import refuse_column_rule
 from roleml.library.data.sources import Piece, Source, extra
+from roleml.library.data.streams import is_stream, with_stored_streams
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
+from roleml.library.floors import floors
 from roleml.library.models.frameworks import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
@@ -49,7 +50,14 @@ _TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for 
 _BUILT_IN = ("digits", "mnist")
 
 
-def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool = False, loads_as_released: bool = False, findings: Callable[[], dict[Any, Any]] = dict) -> Source:
+def open_source(
+    source: Any,
+    options: DataOptions,
+    *,
+    trains_on_held_out: bool = False,
+    loads_as_released: bool = False,
+    findings: Callable[[], dict[Any, Any]] = dict,
+) -> Source:
     """Load a path or object with the reader that fits it, and return all samples, not yet split or divided.
 
     If the options `validation` and `test` name further data, their samples are included. Their files are
@@ -72,6 +80,14 @@ def open_source(source: Any, options: DataOptions, *, trains_on_held_out: bool =
     warnings: list[str] = []
     pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
     pieces = _without_held_out_files(pieces, excluded, options)
+    if not loads_as_released:
+        pieces = with_stored_streams(pieces, options, findings, warnings)
+    if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):
+        raise ValueError(
+            "the data are an IterableDataset, and a stream cannot be divided among clients; load them "
+            "without streaming=True, or pass datasets.Dataset.from_list(list(stream.take(10_000))), or train "
+            "on a list with a stream for each client"
+        )
     first = pieces[0].content
     if isinstance(first, tuple) and is_frame(first[0]):
         if _may_be_two_parts(*first):
@@ -258,11 +274,9 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         if options.clients is None:
             raise ValueError("the data are a function of the client's number; add 'clients'")
         inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
-    elif hasattr(content, "column_names") and hasattr(content, "take") and not hasattr(content, "__len__"):
-        raise ValueError(
-            "the data are an IterableDataset, and a stream cannot be divided among clients; load them "
-            "without streaming=True, or pass datasets.Dataset.from_list(list(stream.take(10_000)))"
-        )
+    elif is_stream(content):
+        yield piece
+        return
     elif hasattr(type(content), "collect"):  # a LazyFrame of polars
         inner = [Piece(content.collect(), client, part)]
     elif isinstance(content, Mapping) and {"data", "target", "DESCR"} <= content.keys():  # of scikit-learn
@@ -380,6 +394,8 @@ def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
             _is_data_source(entry, among_clients=True) or getattr(entry, "shape", ())
             for entry in value.values()
         )
+    if is_stream(value):
+        return True
     is_dataset = hasattr(value, "__len__") and not is_array(value) and not isinstance(value, range)
     return isinstance(value, os.PathLike) or is_frame(value) or is_dataset or is_data_module(value)
 

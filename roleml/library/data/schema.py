@@ -65,7 +65,19 @@ class Schema:
     @property
     def outputs(self) -> int:
         """The number of outputs that a model needs."""
-        return len(self.classes) or len(self.target_mean) or self.target_pixels
+        return len(self.classes) or self.target_size
+
+    @property
+    def target_size(self) -> int:
+        """The number of entries in the target of a regression, and 0 for other tasks."""
+        return len(self.target_mean) or self.target_pixels
+
+    def for_sites(self) -> Schema:
+        """Return this schema in the form that the sites of all releases read: with a scale for each pixel."""
+        size = self.target_pixels
+        if not size:
+            return self
+        return replace(self, target_mean=[0.0] * size, target_std=[1.0] * size, target_pixels=0)
 
     @cached_property
     def digest(self) -> str:
@@ -123,7 +135,9 @@ class Schema:
             shape = (sum(each.width for each in inputs),)
         classes = _merge_names([each.classes for each in schemas])
         samples = int(np.sum(sizes))
-        return Schema(first.task, classes, shape, first.target, inputs, samples, *target, mean, std, first.target_pixels)
+        return Schema(
+            first.task, classes, shape, first.target, inputs, samples, *target, mean, std, first.target_pixels
+        )
 
 
 def moments(blocks: Iterable[Array]) -> tuple[list[int], list[float], list[float]]:

@@ -98,8 +98,13 @@ class Source:
         return self.datasets is not None and bool(self.datasets.raw)
 
     @property
+    def is_streamed(self) -> bool:
+        """True if the samples for training are only the first items of streams."""
+        return self.datasets is not None and bool(self.datasets.are_streams)
+
+    @property
     def is_scanned(self) -> bool:
-        """False if each dataset's first label stands for all of its `labels`, which no decision has needed."""
+        """False if each dataset's first label stands for all of its `labels`, which nothing has needed."""
         return self.datasets is None or bool(self.datasets.is_scanned)
 
     @staticmethod

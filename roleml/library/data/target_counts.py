@@ -27,15 +27,15 @@ _MOST_VALUES = 64
 _PROBED_ENTRIES = 1024
 
 
-def is_image_shape(shape: Sequence[int]) -> bool:
-    """Tell whether a regression's target is an image, whose entries have no scales of their own."""
+def is_large_image(shape: Sequence[int]) -> bool:
+    """Tell whether a regression's target is a large image, whose entries have no scales of their own."""
     return len(shape) > 1 and math.prod(shape) >= _FEWEST_PIXELS
 
 
 def is_large(target: Array, *, may_be_tokens: bool) -> bool:
     """Tell whether one item's target is replaced by its counts."""
     if target.dtype.kind == "f":
-        return is_image_shape(target.shape)
+        return is_large_image(target.shape)
     is_long = target.dtype.kind in "iub" and target.size > _MOST_KEPT_INTEGERS
     return is_long and (target.ndim > 1 or may_be_tokens)
 

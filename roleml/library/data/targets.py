@@ -10,10 +10,10 @@ from itertools import compress
 
 import numpy as np
 
-from roleml.library.data.target_counts import TargetCounts
 from roleml.library.data.options import PARTS, ReadOptions, listed
 from roleml.library.data.sources import LEFT_OUT, Array, Source
 from roleml.library.data.strings import name_of, normalise_typography, some
+from roleml.library.data.target_counts import TargetCounts
 from roleml.library.floors import floors, record_rare_rows, warn_owner
 from roleml.library.models.arrays import are_distributions
 from roleml.library.models.fields import IGNORED
@@ -182,7 +182,11 @@ class Targets:
             return self._multi_hot(labels)
         if labels.ndim > self.y.ndim:
             labels = labels.argmax(axis=1)
-        if self._keeps_numbers and labels.dtype.kind in "iu" and 0 <= labels.min() <= labels.max() < len(self.classes):
+        if (
+            self._keeps_numbers
+            and labels.dtype.kind in "iu"
+            and 0 <= labels.min() <= labels.max() < len(self.classes)
+        ):
             return labels.astype(np.int64, copy=False)  # this saves sorting a mask
         values, codes = _unique(labels)
         numbers = positions(self._class_names(values), self.classes)

@@ -59,7 +59,7 @@ class Workers:
 
     @staticmethod
     def of(dataset: Any, loader: Any, count: int | None) -> Workers:
-        """Return the settings of a dataset's loader, which may be None. `count` replaces its `num_workers`."""
+        """Return the settings of a dataset's loader, if any. `count` replaces its `num_workers`."""
         if loader is None:
             return Workers(count or 0, datasets=[(dataset, None)])
         return Workers(

@@ -150,8 +150,7 @@ def _label_arguments(trial: Trial, tried: Callable[[], Any]) -> dict[str, bool]:
         return {}
     if trial.data is None:
         return {"one_class": True}
-    labels = trial.data.targets.y[trial.data.indices("train")]
-    return {"one_class": are_distributions(labels.reshape(-1, labels.shape[-1]))}
+    return {"one_class": trial.data.targets.are_distributions(trial.data.indices("train"), along_last=True)}
 
 
 def _rescaling_warnings(data: Data, model: KerasModel) -> Iterator[str]:

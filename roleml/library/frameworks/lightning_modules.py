@@ -59,7 +59,7 @@ class Lightning(Torch):
         data = trial.data
         assert data is not None
         has_cross_entropy = model.try_steps(arguments["sample"])
-        if has_cross_entropy and are_distributions(data.targets.y[data.indices("train")]):
+        if has_cross_entropy and data.targets.are_distributions(data.indices("train")):
             with_softmax = self._throwaway(trial, {**arguments, "loss": "cross-entropy"})
             if with_softmax.predicts_one_class:
                 return {**with_softmax.findings, "loss": "cross-entropy"}, with_softmax

@@ -57,7 +57,7 @@ def class_weight_warnings(trial: Trial, estimator: Any) -> Iterator[str]:
     if data is None:
         yield f"{text}, pass a dict"
         return
-    labels = (data.targets.y[data.parts.indices("train", client)] for client in range(len(data.clients)))
+    labels = (data.labels(data.parts.indices("train", client)) for client in range(len(data.clients)))
     counts = np.array([np.bincount(y.ravel(), minlength=trial.schema.outputs) for y in labels if len(y)])
     shares = counts / counts.sum(axis=1, keepdims=True)
     if (shares.max(axis=0) > _UNEQUAL_SHARES * shares.min(axis=0)).any():

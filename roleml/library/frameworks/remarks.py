@@ -67,7 +67,7 @@ def _has_one_hot_labels(data: Data | None) -> bool:
     """Return True if RoleML guessed the task `multilabel` for samples that have one label each."""
     if data is None or data.options.task or data.schema.task != "multilabel":
         return False
-    return are_distributions(data.targets.y[data.indices("train")])
+    return data.targets.are_distributions(data.indices("train"))
 
 
 def label_warnings(trial: Trial, model: Any) -> Iterator[str]:

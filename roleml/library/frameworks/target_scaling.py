@@ -54,6 +54,8 @@ def choose_output_scale(trial: Trial, *, is_torch_module: bool) -> Scale | None:
         _require_scalable_target(trial)
     if options.scale_target is False or custom_training_option(trial) or trial.is_raw:
         return None
+    if trial.schema.target_pixels:
+        return None
     return target_mean_and_deviation(trial.schema)
 
 
@@ -125,3 +127,5 @@ def _require_scalable_target(trial: Trial) -> None:
         )
     if trial.is_raw:
         raise option_error("scale_target", "has no effect on raw batches; scale the target in the dataset")
+    if trial.schema.target_pixels:
+        raise option_error("scale_target", "has no effect on a model that predicts images; remove it")

@@ -278,10 +278,9 @@ def _unambiguous_batch_size(data: Data, minimum: int) -> int:
     The batch axis of a model's output can then be recognised by its length. With scalar labels, the result is
     `minimum`.
     """
-    labels = data.targets.y
-    if labels.ndim < 2:
+    if not data.targets.shape:
         return minimum
-    taken = {data.schema.outputs, *data.schema.shape, *labels.shape[1:]}
+    taken = {data.schema.outputs, *data.schema.shape, *data.targets.shape}
     return next(size for size in itertools.count(minimum) if size not in taken)
 
 
@@ -293,9 +292,8 @@ def _verify_one_class_finding(data: Data, findings: Arguments) -> Arguments:
     """
     if "one_class" not in findings:
         return findings
-    labels = data.targets.y[data.indices("train")]
-    are_soft_masks = labels.ndim > 2 and not data.schema.classes
-    if data.options.task or are_soft_masks or not are_distributions(labels):
+    are_soft_masks = len(data.targets.shape) > 1 and not data.schema.classes
+    if data.options.task or are_soft_masks or not data.targets.are_distributions(data.indices("train")):
         del findings["one_class"]
     return findings
 

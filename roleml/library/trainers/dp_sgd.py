@@ -16,6 +16,7 @@ from torch import nn
 from torch.utils.hooks import RemovableHandle
 
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.data.loading import records_in
 from roleml.library.data.sources import extra
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import CLASS_LOSSES, as_batch, labels_for_loss
@@ -92,12 +93,12 @@ def train_privately(
             expected_batch_size=None,
             loss_reduction="sum",
         )
-        for _ in range(count or steps):
+        batches = [_poisson_sample(size, steps) for _ in range(count or steps)]
+        for chosen in records_in(records, batches):
             check_cancelled()
             clipping.zero_grad(set_to_none=True)
-            chosen = np.flatnonzero(np.frombuffer(os.urandom(8 * size), np.uint64) % steps == 0)
             if len(chosen):
-                x, y = map(np.stack, zip(*(records[index] for index in chosen.tolist()), strict=True))
+                x, y = map(np.stack, zip(*chosen, strict=True))
                 backward(summed_loss(module, model.criterion, x, y, model.device)[1], module, len(chosen))
                 clipping.pre_step()
             for weight in clipping.params:
@@ -107,6 +108,12 @@ def train_privately(
             _clear_padding(module, "grad")
             model.optimizer.step()
         clipping.zero_grad(set_to_none=True)
+
+
+def _poisson_sample(size: int, steps: int) -> list[int]:
+    """Choose each of `size` indices with the probability `1 / steps`, with the system's generator."""
+    check_cancelled()
+    return list(np.flatnonzero(np.frombuffer(os.urandom(8 * size), np.uint64) % steps == 0).tolist())
 
 
 @contextmanager

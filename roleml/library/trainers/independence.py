@@ -18,7 +18,7 @@ from torch import nn
 from torch.overrides import TorchFunctionMode
 
 from roleml.core.actor import rng_state
-from roleml.library.data.loading import Share
+from roleml.library.data.loading import Share, records_in
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, labels_for_loss
 from roleml.library.models.torch.copies import copy_module
@@ -54,7 +54,8 @@ def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
         return
     with rng_state.preserved(), torch.enable_grad():
         places = np.linspace(0, len(dataset) - 1, RECORDS).astype(int).tolist()
-        trial, records = _Trial(model), [dataset[place] for place in places]
+        trial = _Trial(model)
+        (records,) = records_in(dataset, [places])
         try:
             trial.check(records)
         except _FAILURES as error:

@@ -1,0 +1,196 @@
+"""The training batches of a client whose data are a stream."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+from itertools import chain, count, islice, zip_longest
+from typing import Any
+
+import numpy as np
+
+from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
+from roleml.library.data.loading import Batches, Share, with_field_names
+from roleml.library.data.object_reader import stack_pairs
+from roleml.library.data.options import BatchOptions
+from roleml.library.models.arrays import as_array, leaves
+from roleml.shared.errors import option_error
+
+logger = logging.getLogger("roleml.data")
+
+#: an epoch with so many batches gets a warning, unless the stream has a length
+_SUSPICIOUS_BATCHES = 10_000
+
+
+class _TrainingItems:
+    """The items of one stream, without those of its first items that are for validation or test."""
+
+    def __init__(self, share: Share, number: int) -> None:
+        """Select the stream with this number among the datasets of a client's `share`."""
+        self.number = number
+        first_items = share.datasets.each[number]
+        self._stored = first_items.dataset
+        self.stream = self._stored.stream
+        is_trained = np.isin(share.datasets.offsets[number] + np.arange(len(first_items)), share.indices)
+        self._held_out = set(first_items.indices[~is_trained].tolist())
+
+    @cached_property
+    def _hashes(self) -> list[bytes]:
+        return [_hash_of(self._stored[place]) for place in range(len(self._stored))]
+
+    def __iter__(self) -> Iterator[Any]:
+        """Know a held-out item by its place, and by its content, since a stream may shuffle or repeat."""
+        if not self._held_out:
+            yield from (item for item in self.stream if item is not None)
+            return
+        hashes = self._hashes
+        known = set(hashes)
+        only_held_out = known - {each for place, each in enumerate(hashes) if place not in self._held_out}
+        has_same_order = True
+        for place, item in enumerate(self.stream):
+            content = _hash_of(item)
+            if place < len(hashes) and content != hashes[place] and content in known:
+                has_same_order = False
+            is_held_out = content in only_held_out or (has_same_order and place in self._held_out)
+            if item is not None and not is_held_out:
+                yield item
+
+
+def _hash_of(item: Any) -> bytes:
+    digest = hashlib.sha256()
+    for value in leaves(item):
+        is_array = hasattr(value, "shape") or hasattr(value, "getbands")
+        digest.update(as_array(value).tobytes() if is_array else f"{value!r},".encode(errors="replace"))
+    return digest.digest()
+
+
+class StreamBatches(Batches):
+    """The batches of a stream, in its own order. Several streams take turns.
+
+    The length is the number of samples in the last epoch, or in the last call of `next_batches`. It is the
+    client's weight. Before that, it is the number of the first items that are for training.
+    """
+
+    def __init__(self, share: Share, options: BatchOptions, client: int | None, seed: int) -> None:
+        if options.prefetch:
+            raise option_error("prefetch", "has no effect on a stream; remove it")
+        super().__init__(share, "train", options, client, seed)
+        self._streams = [_TrainingItems(share, number) for number in share.datasets.numbers_of(share.indices)]
+        self._seed = f"stream {seed} {client or 0}"
+        self._samples = len(share)
+        #: the number of the current pass, and the number of its batches that `next_batches` has given
+        self._pass = 0
+        self._position = 0
+        #: the rest of the current pass; None if the stream has to be opened again
+        self._rest: Iterator[tuple[int, list[Any]]] | None = None
+        self._batch_count: int | None = None
+
+    def __len__(self) -> int:
+        return self._samples
+
+    @property
+    def number_of_batches(self) -> int:
+        """The number of batches in the last epoch. Before the first one, this reads the stream to count."""
+        if self._batch_count is None:
+            self._batch_count = sum(1 for _ in self._whole_pass())
+        return self._batch_count
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the place in the stream."""
+        return {"pass": self._pass, "position": self._position, "samples": self._samples}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Continue at a stored place. The next batch has to read and skip the items before it."""
+        if state_dict != self.state_dict():
+            self._pass = state_dict["pass"]
+            self._position = state_dict["position"]
+            self._samples = state_dict["samples"]
+            self._rest = None
+
+    def next_batches(self, number: int) -> Iterator[Any]:
+        """Return the next batches, which are read on demand. A stream that ends begins again."""
+        return with_field_names(self._finish(islice(self._continue(), number)), self.dataset)
+
+    def _batches(self) -> Iterator[Any]:
+        """Return the batches of a new pass over the whole stream."""
+        if self.divider is not None:
+            raise ValueError("the ranks of a script cannot divide a stream; use a dataset with an index")
+        self._begin_next_pass()
+        return with_field_names(self._finish(self._whole_pass()), self.dataset)
+
+    def _begin_next_pass(self) -> None:
+        self._pass += 1
+        self._position = 0
+        self._rest = None
+
+    def _continue(self) -> Iterator[tuple[int, list[Any]]]:
+        """Yield the items of each further batch, without end, unless `drop_last` leaves no batch."""
+        while True:
+            # after an error, the stream is opened again at the same position
+            rest = self._rest or islice(self._read_pass(), self._position, None)
+            self._rest = None
+            batch = next(rest, None)
+            if batch is not None:
+                self._rest = rest
+                self._position += 1
+                yield batch
+            elif self._position:
+                self._begin_next_pass()
+            else:
+                return
+
+    def _whole_pass(self) -> Iterator[tuple[int, list[Any]]]:
+        """Yield the items of each batch of an epoch, and warn if there seems to be no end."""
+        may_be_endless = not all(hasattr(each.stream, "__len__") for each in self._streams)
+        number = 0
+        for number, batch in enumerate(self._read_pass(), 1):
+            if number == _SUSPICIOUS_BATCHES and may_be_endless:
+                warn_once(
+                    logger, "an epoch of a stream goes on and on; an endless stream needs 'local_steps'"
+                )
+            yield batch
+        self._batch_count = number
+
+    def _read_pass(self) -> Iterator[tuple[int, list[Any]]]:
+        """Yield the number of a stream with the items of a batch. Their random numbers follow the seed."""
+        seed = f"{self._seed} {self._pass}"
+        in_turns = filter(None, chain.from_iterable(zip_longest(*map(self._in_batches, self._streams))))
+        for position in count():
+            with rng_state.seeded(f"{seed} {position}"):
+                batch = next(in_turns, None)
+            if batch is None:
+                return
+            yield batch
+
+    def _in_batches(self, stream: _TrainingItems) -> Iterator[tuple[int, list[Any]]]:
+        """Group a stream's items. A single last one joins the batch before it, for batch normalisation."""
+        size = self.batch_size
+        items = iter(stream)
+        pending = list(islice(items, size + 2))
+        if not pending:
+            raise ValueError(
+                "a stream has no items for a further pass; let its __iter__ begin anew each time"
+            )
+        while len(pending) >= (size if self.drop_last else 1):
+            joins_last = self.joins_single and len(pending) == size + 1 > 2
+            end = size + joins_last
+            yield stream.number, pending[:end]
+            pending = [*pending[end:], *islice(items, size)]
+
+    def _finish(self, batches: Iterator[tuple[int, list[Any]]]) -> Iterator[Any]:
+        """Collate and transform the items of each batch, and count them."""
+        share = self.dataset
+        datasets = share.datasets
+        samples = 0
+        for number, items in batches:
+            samples += len(items)
+            self._samples = samples
+            if share.is_raw:
+                yield datasets.layout.split(datasets.collate_fn(datasets.offsets[number])(items), len(items))
+            else:
+                inputs, labels = datasets.pairs_of(number, items)
+                x, y = stack_pairs(inputs, labels, None, share.data.options)
+                yield share.finish.pair(x, share.data.targets.encode(y))

@@ -1,0 +1,148 @@
+"""The first items of each client's stream, which stand for it before the training.
+
+They are an ordinary dataset, from which the guesses and the parts for validation and test come.
+`stream_batches.py` reads the stream itself.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import Any
+
+import numpy as np
+
+from roleml.core.actor import rng_state
+from roleml.library.data.options import DataOptions
+from roleml.library.data.sources import Array, Piece, SpooledArray
+from roleml.library.floors import floors
+from roleml.library.models.arrays import is_tensor
+from roleml.shared.errors import option_error
+
+#: the number of items that stand for a stream
+FIRST_ITEMS = 256
+#: a stream for validation or test that has no length, and more items or bytes, is taken for endless
+_MOST_TEST_ITEMS = 100_000
+_MOST_TEST_BYTES = 4 << 30
+
+
+def is_stream(data: Any) -> bool:
+    """Return True for an `IterableDataset` of torch or Hugging Face, and for a loader that batches one."""
+    if getattr(type(data), "__iter__", None) is None:
+        return False
+    if hasattr(data, "batch_sampler") and data.batch_sampler is not None:
+        data = data.dataset
+    return any(base.__name__ == "IterableDataset" for base in type(data).__mro__)
+
+
+def divides_anew(options: DataOptions) -> bool:
+    """Return True if the options pool the clients' samples, and divide them again."""
+    return options.by is False or bool(options.ways)
+
+
+class StoredItems:
+    """A dataset with items of a stream. Unless they are small, they are in a temporary file."""
+
+    def __init__(self, content: Array, spans: Sequence[tuple[int, int]], stream: Any) -> None:
+        self._content = content
+        self._spans = spans
+        #: the training stream that begins with these items; None for validation and test
+        self.stream = stream
+
+    def __len__(self) -> int:
+        return len(self._spans)
+
+    def __getitem__(self, index: int) -> Any:
+        begin, end = self._spans[index]
+        return pickle.loads(self._content[begin:end].tobytes())
+
+
+def with_stored_streams(
+    pieces: list[Piece], options: DataOptions, findings: Callable[[], dict[Any, Any]], warnings: list[str]
+) -> list[Piece]:
+    """Replace each stream by its `StoredItems`, if each client has its own stream.
+
+    Other streams stay as they are: they have to be divided, and so are read to their end.
+
+    Raises:
+        ValueError: an option or a site's rule does not work with streams.
+    """
+    training = [piece for piece in pieces if piece.part in (None, "train")]
+    streams = [piece for piece in training if is_stream(piece.content)]
+    is_one_site = options.reader is not None and (options.clients or 1) == 1
+    if not streams or not (is_one_site or all(piece.client for piece in streams)):
+        return pieces
+    if len(streams) < len(training) or divides_anew(options):
+        if all(hasattr(piece.content, "__len__") for piece in streams):
+            return pieces
+        raise ValueError("a stream cannot be divided or mixed with other data; give each client one stream")
+    if floors().min_count > 1:
+        raise ValueError(
+            "its rule 'min_count' cannot count the rows of a stream; use a dataset with an index"
+        )
+    if options.loader_workers:
+        raise option_error("loader_workers", "has no effect on a stream, which is read in order; remove it")
+    if any(getattr(piece.content, "num_workers", 0) for piece in streams):
+        warnings.append("a stream is read without its loader's workers, since its order would depend on them")
+    known = findings()
+    key = ("streams", len(pieces))
+    if key not in known:
+        known[key] = _store(pieces)
+    return list(known[key])
+
+
+def _store(pieces: Sequence[Piece]) -> list[Piece]:
+    """Return the pieces with `StoredItems` in the place of each stream. A loader keeps its settings."""
+    streams = {
+        at: _without_loader(piece.content) for at, piece in enumerate(pieces) if is_stream(piece.content)
+    }
+    with SpooledArray() as store:
+        spans = {at: _write_items(stream, pieces[at], store) for at, stream in streams.items()}
+        content = store.array(np.uint8)
+    stored = list(pieces)
+    for at, stream in streams.items():
+        given, client, part = pieces[at]
+        items: Any = StoredItems(content, spans[at], stream if part in (None, "train") else None)
+        if given is not stream:
+            from torch.utils.data import DataLoader
+
+            items = DataLoader(
+                items, given.batch_size, collate_fn=given.collate_fn, drop_last=given.drop_last
+            )
+        stored[at] = Piece(items, client, part)
+    return stored
+
+
+def _without_loader(data: Any) -> Any:
+    return data.dataset if hasattr(data, "batch_sampler") else data
+
+
+def _write_items(stream: Any, piece: Piece, store: SpooledArray) -> list[tuple[int, int]]:
+    """Store the first items of a training stream, or all of another one, and return their places."""
+    part = piece.part or "train"
+    may_be_endless = part != "train" and not hasattr(stream, "__len__")
+    spans: list[tuple[int, int]] = []
+    with rng_state.seeded(f"stream {part}"):
+        for item in islice(stream, FIRST_ITEMS if part == "train" else None):
+            file = io.BytesIO()
+            _ItemPickler(file, pickle.HIGHEST_PROTOCOL).dump(item)
+            spans.append(store.add(file.getvalue()))
+            is_long = len(spans) > _MOST_TEST_ITEMS or spans[-1][1] - spans[0][0] > _MOST_TEST_BYTES
+            if may_be_endless and is_long:
+                raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
+    if not spans:
+        raise ValueError(
+            f"a stream for the part {part!r} has no items; let its __iter__ begin anew each time"
+        )
+    return spans
+
+
+class _ItemPickler(pickle.Pickler):
+    """A pickler that stores only a tensor's own numbers. torch stores all of which it is a view."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if is_tensor(value):
+            return value.detach().clone().__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+        return NotImplemented
