@@ -18,7 +18,6 @@ from roleml.library.frameworks.target_scaling import (
     may_guess_from_outputs,
 )
 from roleml.library.frameworks.trial import Arguments, Trial
-from roleml.library.models.arrays import are_distributions
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.keras import KerasModel, layers_of

@@ -17,7 +17,6 @@ from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.frameworks.unit_guesses import (
     scales_own_outputs,
 )
-from roleml.library.models.arrays import are_distributions
 from roleml.library.models.frameworks import overrides_hook
 from roleml.library.models.lightning_hooks import may_keep_training_objects
 

@@ -12,7 +12,6 @@ from roleml.library.frameworks.target_scaling import (
     custom_training_option,
 )
 from roleml.library.frameworks.trial import Arguments, Trial
-from roleml.library.models.arrays import are_distributions
 
 
 def target_scaling_notes(

@@ -23,7 +23,7 @@ from roleml.library.frameworks.unit_guesses import (
     predicts_unscaled_target,
     scales_own_outputs,
 )
-from roleml.library.models.arrays import are_distributions, is_float
+from roleml.library.models.arrays import is_float
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.frozen import changed_frozen_error
