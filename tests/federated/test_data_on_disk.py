@@ -99,8 +99,8 @@ def test_random_items_depend_neither_on_the_number_of_workers_nor_on_a_resume(mo
     options = {"clients": 2, "batch_size": 4, "loader_workers": 2}
     expected = weights(Made(40, augmented), **options)
     monkeypatch.setenv(LOADER_WORKERS, "0")
-    weights(Made(40, augmented), **options, rounds=1, output="run", checkpoints=1)
-    assert weights(Made(40, augmented), **options, output="run", checkpoints=1, resume=True) == expected
+    weights(Made(40, augmented), **options, rounds=1, checkpoint="saved")
+    assert weights(Made(40, augmented), **options, checkpoint="saved", resume=True) == expected
 
 
 def test_random_items_differ_by_batch_pass_client_and_seed_but_not_in_tests():
@@ -241,7 +241,7 @@ def test_whole_scans_keep_the_batch_size_of_their_loader(raw):
     scans = DataLoader([scan(width) for width in range(12, 16)], batch_size=1)
     run = federated.train(nn.Conv2d(1, 2, 1), patches, test=scans, raw=raw, clients=2, rounds=1, quiet=True)
     hits = [(run.model(each["image"]).argmax(1) == each["label"]).ravel() for each in scans]
-    assert run.final("test_accuracy") == pytest.approx(torch.cat(hits).float().mean().item(), abs=0.01)
+    assert run.result["test_accuracy"] == pytest.approx(torch.cat(hits).float().mean().item(), abs=0.01)
 
 
 def test_a_test_part_that_does_not_fit_fails_before_the_first_round(tmp_path):
@@ -350,9 +350,9 @@ def test_streams_train_like_datasets_in_the_same_order(options):
 
 def test_an_endless_stream_goes_on_after_a_resume():
     streams = [Stream(lambda: (random.randrange(1000) for _ in itertools.count()))] * 2
-    options = {"local_steps": 3, "checkpoints": 1}
-    weights(streams, **options, rounds=1, output="run")
-    assert weights(streams, **options, output="run", resume=True) == weights(streams, **options)
+    options = {"local_steps": 3}
+    weights(streams, **options, rounds=1, checkpoint="saved")
+    assert weights(streams, **options, checkpoint="saved", resume=True) == weights(streams, **options)
 
 
 @pytest.mark.parametrize(

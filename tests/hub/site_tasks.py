@@ -20,6 +20,37 @@ def read(path: str) -> Any:
     return [" ".join(map(str, each)) for each in words], [int(7 in each) for each in words]
 
 
+class Noisy(torch.utils.data.Dataset[Any]):
+    def __init__(self, path: str) -> None:
+        self.seed = int(Path(path).read_text().split()[1])
+
+    def __len__(self) -> int:
+        return 40
+
+    def __getitem__(self, index: int) -> Any:
+        assert torch.utils.data.get_worker_info() is not None
+        image = torch.rand(1, 48, 48) + self.seed / 10
+        return image, (image[0] > 0.5).long()
+
+
+def read_with_workers(path: str) -> Any:
+    return torch.utils.data.DataLoader(Noisy(path), num_workers=2)
+
+
+class Endless(torch.utils.data.IterableDataset[Any]):
+    def __init__(self, path: str) -> None:
+        self.seed = int(Path(path).read_text().split()[1])
+
+    def __iter__(self) -> Any:
+        while True:
+            image = torch.rand(1, 4, 4) + self.seed / 10
+            yield image, (image[0] > 0.5).long()
+
+
+def pixel_classifier() -> Any:
+    return torch.nn.Conv2d(1, 2, 1)
+
+
 def unet() -> Any:
     return TASKS["segmentation_with_one_channel_and_dice"]().model
 

@@ -69,6 +69,7 @@ def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPa
             world.configure(
                 name, data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"}
             )
+        world.configure("south", loader_workers=1)
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("OMP_NUM_THREADS", "1")
             patch.setattr(sys, "executable", warm_python)
@@ -137,6 +138,16 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
     assert_same_weights(simulated, real)
     assert type(real) is federated.Trained
     assert [row["round"] for row in real.metrics] == [1, 2]
+
+
+@pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork")
+@pytest.mark.parametrize(("reader", "steps"), [("read_with_workers", {}), ("Endless", {"local_steps": 3})])
+def test_random_items_of_workers_and_streams_are_the_same_on_sites(
+    world: World, mine: Any, reader: str, steps: dict[str, int]
+) -> None:
+    options = {**OPTIONS, **steps, "model": mine.pixel_classifier, "reader": getattr(mine, reader)}
+    simulated = federated.train(data=give_task(world, "noise"), **options)
+    assert_same_weights(simulated, federated.train(data="scans", **options, **at_hub(world)))
 
 
 @pytest.mark.parametrize(

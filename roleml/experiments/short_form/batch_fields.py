@@ -163,7 +163,7 @@ def drop_last_warnings(plan: Plan) -> list[str]:
         ValueError: no client has a whole batch, so nothing would be trained.
     """
     data = plan.data
-    if data is None or not data.options.drop_last or plan.options.script:
+    if data is None or not data.options.drop_last or plan.options.script or data.source.is_streamed:
         return []
     clients: Sequence[int | None] = range(len(data.clients))
     if architecture_of(plan).round_shape() == "pooled":

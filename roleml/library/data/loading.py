@@ -127,6 +127,8 @@ class Share:
     datasets: Any = None
     #: True if the samples are only the first ones of a stream
     is_stream = False
+    #: the number of samples in the last pass over that stream, or None before the first
+    streamed_samples: int | None = None
     #: the number of the client that has the samples, from 0; None for those of all clients
     client: int | None = None
 
@@ -168,7 +170,7 @@ class Share:
 
     def __len__(self) -> int:
         """Return the number of samples."""
-        return len(self.indices)
+        return self.streamed_samples or len(self.indices)
 
     def __getitem__(self, index: int) -> Any:
         """Read one sample, transform and normalise it, and return it with its label. A raw item stays."""

@@ -121,7 +121,7 @@ class Preparation:
             )
         if self.schema.inputs:
             samples = self._as_table(samples)
-        source = open_source(samples, options)
+        source = open_source(samples, options, loads_as_released=True)  # in this process, and to the end
         if source.noun == "rows" and not self.schema.inputs:
             raise ValueError(
                 f"the model was not trained on a table; pass samples of the shape {self._shape_text}"

@@ -80,16 +80,12 @@ class StreamBatches(Batches):
         super().__init__(share, "train", options, client, seed)
         self._streams = [_TrainingItems(share, number) for number in share.datasets.numbers_of(share.indices)]
         self._seed = f"stream {seed} {client or 0}"
-        self._samples = len(share)
         #: the number of the current pass, and the number of its batches that `next_batches` has given
         self._pass = 0
         self._position = 0
         #: the rest of the current pass; None if the stream has to be opened again
         self._rest: Iterator[tuple[int, list[Any]]] | None = None
         self._batch_count: int | None = None
-
-    def __len__(self) -> int:
-        return self._samples
 
     @property
     def number_of_batches(self) -> int:
@@ -100,14 +96,14 @@ class StreamBatches(Batches):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the place in the stream."""
-        return {"pass": self._pass, "position": self._position, "samples": self._samples}
+        return {"pass": self._pass, "position": self._position, "samples": len(self)}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Continue at a stored place. The next batch has to read and skip the items before it."""
         if state_dict != self.state_dict():
             self._pass = state_dict["pass"]
             self._position = state_dict["position"]
-            self._samples = state_dict["samples"]
+            self.dataset.streamed_samples = state_dict["samples"]
             self._rest = None
 
     def next_batches(self, number: int) -> Iterator[Any]:
@@ -187,7 +183,7 @@ class StreamBatches(Batches):
         samples = 0
         for number, items in batches:
             samples += len(items)
-            self._samples = samples
+            share.streamed_samples = samples
             if share.is_raw:
                 yield datasets.layout.split(datasets.collate_fn(datasets.offsets[number])(items), len(items))
             else:

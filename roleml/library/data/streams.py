@@ -143,6 +143,6 @@ class _ItemPickler(pickle.Pickler):
     """A pickler that stores only a tensor's own numbers. torch stores all of which it is a view."""
 
     def reducer_override(self, value: Any) -> Any:
-        if is_tensor(value):
+        if is_tensor(value) and hasattr(value, "detach"):  # its storage comes here, too
             return value.detach().clone().__reduce_ex__(pickle.HIGHEST_PROTOCOL)
         return NotImplemented
