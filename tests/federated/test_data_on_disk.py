@@ -20,9 +20,9 @@ from torch import nn
 from torch.utils.data import DataLoader, Dataset, IterableDataset, get_worker_info
 
 from roleml import federated
+from roleml.library.data import progress
 from roleml.library.data.baseline import baseline_of
 from roleml.library.data.data import read
-from roleml.library.data.tables import progress
 from roleml.library.floors import FLOORS, LOADER_WORKERS
 from roleml.shared.named import as_named
 
@@ -101,6 +101,12 @@ def test_random_items_depend_neither_on_the_number_of_workers_nor_on_a_resume(mo
     monkeypatch.setenv(LOADER_WORKERS, "0")
     weights(Made(40, augmented), **options, rounds=1, checkpoint="saved")
     assert weights(Made(40, augmented), **options, checkpoint="saved", resume=True) == expected
+
+
+def test_a_run_that_began_without_its_loaders_workers_continues_without_them():
+    serial, parallel = (DataLoader(Made(40, augmented), num_workers=n) for n in (0, 1))
+    weights(serial, clients=2, rounds=1, checkpoint="saved")  # as 8cd27e4 ran and stored both loaders
+    assert weights(parallel, clients=2, checkpoint="saved", resume=True) == weights(serial, clients=2)
 
 
 def test_random_items_differ_by_batch_pass_client_and_seed_but_not_in_tests():
@@ -227,7 +233,7 @@ def test_loader_workers_are_refused_for_arrays_but_their_model_predicts_and_test
         read(pair, loader_workers=2)
     run = federated.train(net(), Made(20, plain), loader_workers=1, clients=2, rounds=1, quiet=True)
     assert len(run.predict(pair[0])) == 20
-    federated.evaluate(run.folder, pair, quiet=True)
+    assert federated.evaluate(run, pair, quiet=True).result
 
 
 def scan(width, channels=1):

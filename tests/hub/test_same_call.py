@@ -67,9 +67,10 @@ def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPa
             (folder / f"{name}.csv").write_text("age\n" + "".join(f"{age}\n" for age in range(20)))
             write_visits(folder / "visits" / f"{name}.csv", seed=SITES.index(name))
             world.configure(
-                name, data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"}
+                name,
+                data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"},
+                loader_workers=1 + SITES.index(name),
             )
-        world.configure("south", loader_workers=1)
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("OMP_NUM_THREADS", "1")
             patch.setattr(sys, "executable", warm_python)

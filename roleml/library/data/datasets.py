@@ -20,11 +20,11 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, Items, collate, fields_of, next_draws
 from roleml.library.data.options import ReadOptions
+from roleml.library.data.progress import ScanProgress
 from roleml.library.data.scans import Scan, Scanner, is_list_of_numbers, label_without_tensor
 from roleml.library.data.sources import Array, Piece
 from roleml.library.data.streams import StoredItems
 from roleml.library.data.strings import name_of, some
-from roleml.library.data.tables.progress import ScanProgress
 from roleml.library.data.target_counts import ItemCounts, TargetCounts
 from roleml.library.data.workers import Job, Workers
 from roleml.library.models.arrays import as_array

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
+from roleml.library.data.progress import ScanProgress
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.strings import some
-from roleml.library.data.tables.progress import ScanProgress
 from roleml.library.data.workers import Job, Workers
 
 try:

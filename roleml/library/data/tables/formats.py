@@ -18,6 +18,7 @@ from urllib.parse import unquote
 import numpy as np
 
 from roleml.library.data.options import ReadOptions, listed
+from roleml.library.data.progress import Progress
 from roleml.library.data.sources import Array, SpooledArray, extra
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.delimited import TextFile, read_delimited
@@ -31,7 +32,6 @@ from roleml.library.data.tables.grid import (
     unique_names,
 )
 from roleml.library.data.tables.json_rows import Records, flatten_record, json_records
-from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.values import TypedNumber
 from roleml.library.data.tables.workbook import sheet_rows
 

@@ -12,12 +12,12 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.options import ReadOptions
+from roleml.library.data.progress import Progress
 from roleml.library.data.sources import Array, SpooledArray
 from roleml.library.data.strings import is_code, key_of, normalise_typography, normalise_whitespace
 from roleml.library.data.tables.cells import Cells, Words, parse_column
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Chunk, Grid, check_size
-from roleml.library.data.tables.progress import Progress
 from roleml.library.data.tables.survey import ColumnSurvey, Style, infer_column_type
 from roleml.library.data.tables.values import MISSING, is_number_or_date
 
