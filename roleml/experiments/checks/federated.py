@@ -243,9 +243,11 @@ class _CoordinatorCheck:
     def _check_updates(self, pipeline: Pipeline) -> None:
         """Report an error if a client would refuse the server's update steps, such as compression."""
         server = RoleInstanceID(self._actor.name, str(self._coordinator.path[-1]))
+        checked = None
         for member, client in self._clients().items():
-            if client.cls is not EpochTrainer:
+            if client.cls is not EpochTrainer or repr(client.options) == checked:
                 continue
+            checked = repr(client.options)  # thousands of clients may have the same
             trainer = self._call_or_report(client, partial(_build_role, EpochTrainer, client), "updates")
             if trainer is None:
                 return

@@ -64,7 +64,9 @@ class CSVWriter:
 
     def write(self, entry: Entry) -> None:
         head = [entry.time, entry.source, entry.step]
-        write_rows(self._file, ([*head, name, value] for name, value in entry.numbers()))
+        rows = io.StringIO()  # the file would make a system call for each row
+        write_rows(rows, ([*head, name, value] for name, value in entry.numbers()))
+        self._file.write(rows.getvalue())
 
     def close(self) -> None:
         self._file.close()
