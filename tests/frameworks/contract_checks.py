@@ -20,9 +20,10 @@ from torch import nn
 
 import roleml.essentials as rml
 from roleml import federated
+from roleml.library.frameworks.table import FRAMEWORKS
 from roleml.library.rounds.coordinating import BaseCoordinator
 from tests import four_methods
-from tests.frameworks import keras_models, lightning_models
+from tests.frameworks import keras_models, lightning_models, toy_framework
 from tests.frameworks.samples import points
 from tests.kills import BETWEEN_ROUNDS, WITHIN_ROUND, copying_checkpoints
 from tests.library.models.test_adapters import saved
@@ -95,6 +96,8 @@ KINDS = {
     "keras, one-hot": Kind(partial(keras_models.build, loss="categorical_crossentropy"), one_hot),
     "keras, numbers": Kind(keras_regressor, numbers),
     "pretrained": Kind(lambda: saved("bert"), texts, {"lr": 0.02}),
+    "toy framework": Kind(toy_framework.Network, options={"lr": 0.1}),
+    "toy framework, class": Kind(lambda: toy_framework.Network),
     "four methods": Kind(lambda: four_methods.Linear),
     "four methods, numbers": Kind(lambda: four_methods.Linear, numbers, {"model_args": {"outputs": 1}}),
 }
@@ -145,6 +148,7 @@ class Study:
 def study(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Study]:
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("study"))
+        patch.setitem(FRAMEWORKS, *toy_framework.ROW)
         yield Study(KINDS[request.param])
 
 
