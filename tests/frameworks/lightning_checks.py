@@ -41,7 +41,9 @@ def loader(data: Any) -> DataLoader[Any]:
 def fit(module: Any, data: Any, epochs: int) -> Any:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # advice on the loader
-        lightning.Trainer(max_epochs=epochs, accelerator="cpu", barebones=True).fit(module, loader(data))
+        outputs = ("logger", "enable_checkpointing", "enable_progress_bar", "enable_model_summary")
+        silent: dict[str, Any] = dict.fromkeys(outputs, False)
+        lightning.Trainer(max_epochs=epochs, accelerator="cpu", **silent).fit(module, loader(data))
     return module
 
 
@@ -66,6 +68,7 @@ ACROSS_ROUNDS = [
     mine.MovingAverage,
     mine.StochasticAverage,
     mine.PreparesValidation,
+    mine.CarriesOver,
 ]
 
 
@@ -116,6 +119,8 @@ def test_a_state_of_an_earlier_release_keeps_its_rule_across_rounds() -> None:
     ("cls", "options", "warning"),
     [
         (mine.PlateauOfScore, {}, "lacks 'val_score'"),
+        (mine.Pruning, {}, "ModelPruning begins again"),
+        (mine.Stopping, {}, "should_stop ends only"),
         (mine.StepsAfterValidation, {}, "step after a validation"),
         (mine.MovingAverage, {"per_round": 1}, "may not get that far"),
     ],

@@ -217,3 +217,30 @@ class PlateauOfScore(Validating):
 class StepsAfterValidation(Validating):
     def on_validation_epoch_end(self) -> None:
         self.lr_schedulers().step(self.trainer.callback_metrics["val_loss"])
+
+
+class CarriesOver(TwoOptimizers):
+    """It needs its optimisers' wrappers, the count of batches, a metric and gradients of the last epoch."""
+
+    def on_train_start(self) -> None:
+        self.wrappers = self.optimizers()
+
+    def on_train_epoch_start(self) -> None:
+        self.factor = float(self.trainer.callback_metrics.get("train_loss", 1))
+
+    def training_step(self, batch: Any, index: int) -> None:
+        self.manual_backward(self.factor * Classifier.training_step(self, batch, index))
+        if self.trainer.fit_loop.total_batch_idx % 3 == 2:
+            for optimizer in self.wrappers:
+                optimizer.step()
+                optimizer.zero_grad()
+
+
+class Pruning(Usual):
+    def configure_callbacks(self) -> Any:
+        return lightning.pytorch.callbacks.ModelPruning("l1_unstructured", amount=0.1)
+
+
+class Stopping(Usual):
+    def on_train_epoch_end(self) -> None:
+        self.trainer.should_stop = self.current_epoch == 1

@@ -31,6 +31,8 @@ from roleml.library.models.lightning_hooks import (
     START_HOOKS,
     any_callback_has,
     evaluation_uses_optimizers,
+    is_pruning,
+    may_stop_trainer,
     steps_in_evaluation,
 )
 from roleml.library.models.observed import MetricSums, Observe, is_read_on_demand
@@ -224,8 +226,13 @@ class LightningModel(ModuleModel):
                 "clients do not validate while they train, so a scheduler's step after a validation has no "
                 "effect; make that step in on_train_epoch_end"
             )
+        if may_stop_trainer(network):
+            yield "trainer.should_stop ends only a client's epoch; to end the run early, use 'patience'"
+        callbacks = own_callbacks(network)
+        if any(map(is_pruning, callbacks)):
+            yield "ModelPruning begins again in each epoch, since clients cannot merge its masks"
         has_end = any(overrides_hook(network, hook) for hook in END_HOOKS)
-        if may_miss_epochs and (has_end or any_callback_has(own_callbacks(network), END_HOOKS)):
+        if may_miss_epochs and (has_end or any_callback_has(callbacks, END_HOOKS)):
             yield (
                 f"on_train_end, where weight averaging takes effect, runs after a client's epoch "
                 f"{self._max_epochs}, and clients of this run may not get that far"
@@ -458,7 +465,8 @@ class LightningModel(ModuleModel):
 
     def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
         """Yield the state tensors of the module's optimisers, which an idle client can free."""
-        return filter(torch.is_tensor, leaves(self._client_fit.progress.get("optimizers")))
+        progress = self._client_fit.progress
+        return filter(torch.is_tensor, leaves([progress.get("optimizers"), progress.get("gradients")]))
 
 
 _OnBatch = Callable[[Any], object]

@@ -19,6 +19,16 @@ def any_callback_has(callbacks: Iterable[Any], hooks: Iterable[str]) -> bool:
     return any(overrides_hook(callback, hook, "Callback") for callback in callbacks for hook in hooks)
 
 
+def is_pruning(callback: Any) -> bool:
+    """Return True for Lightning's `ModelPruning`."""
+    return isinstance(callback, lightning_package_of(callback, "Callback").callbacks.ModelPruning)
+
+
+def may_stop_trainer(module: Any) -> bool:
+    """Return True if a method of the module names `trainer.should_stop`."""
+    return any("should_stop" in method.__code__.co_names for _, method in _own_methods(module))
+
+
 def may_keep_training_objects(module: Any) -> bool:
     """Guess whether a module would notice new optimisers, schedulers or callbacks in each epoch."""
     for name, method in _own_methods(module):

@@ -10,7 +10,10 @@ import pytest
 import torch
 from torch import nn, optim
 
+from roleml.library.models.torch.batches import MeanLoss
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models.torch.step_options import StepOptions
+from roleml.library.models.torch.train import default_xy_train
 
 
 class Model(SimpleTorchXYModel):
@@ -239,3 +242,27 @@ def test_a_loss_of_ones_own_gets_the_labels_as_they_are() -> None:
     model = Model(module=lambda: nn.Linear(3, 1), criterion=Squeezed())
     data = [(torch.ones(4, 3), torch.arange(4))]
     assert model.train(data).keys() == model.test(data).keys() == {"loss"}
+
+
+@pytest.mark.parametrize("options", [StepOptions(), StepOptions(accumulate=2, max_grad_norm=1)])
+def test_no_step_reads_from_the_device(options: StepOptions) -> None:
+    module = nn.Linear(3, 2, device="meta")  # any read from this device fails
+    criterion = nn.CrossEntropyLoss(torch.ones(2, device="meta"))
+    data = iter([(torch.ones(4, 3), torch.tensor([0, 1, 1, -100]))] * 20)
+    with pytest.raises(NotImplementedError, match="meta tensor"):
+        default_xy_train(module, torch.optim.SGD(module.parameters()), criterion, data, "meta", options)
+    assert next(data, None) is None
+
+
+@pytest.mark.parametrize("weight", [None, torch.tensor([1.0, 3.0])])
+def test_losses_that_are_read_later_have_the_mean_of_all_samples(weight: torch.Tensor | None) -> None:
+    class Elsewhere(torch.Tensor):
+        is_cpu = False
+
+    criterion = nn.CrossEntropyLoss(weight)
+    outputs = torch.arange(12.0).sin().reshape(6, 2)
+    labels = torch.tensor([0, 1, -100, 1, 1, -100])
+    mean = MeanLoss(criterion)
+    for part, y in zip(outputs.split([3, 2, 1]), labels.split([3, 2, 1]), strict=True):
+        mean.add(criterion(part, y).as_subclass(Elsewhere), y.as_subclass(Elsewhere))
+    assert mean.metrics() == pytest.approx({"loss": criterion(outputs, labels).item()})

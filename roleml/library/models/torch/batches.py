@@ -195,8 +195,8 @@ class MeanLoss:
         if type(self._criterion) not in CLASS_LOSSES or y.is_floating_point():
             return y.shape[0]
         ignored = self._criterion.ignore_index
-        weights = self._criterion.weight
-        if weights is None and y.is_cpu and y.dim() == 1:
+        weights: object = self._criterion.weight
+        if not isinstance(weights, torch.Tensor) and y.is_cpu and y.dim() == 1:
             return y.shape[0] - y.tolist().count(ignored)  # much quicker than operations of torch
         is_counted = torch.as_tensor(y != ignored)
         if not isinstance(weights, torch.Tensor):

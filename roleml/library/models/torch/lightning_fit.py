@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import uuid4
 
+import torch
 from torch import nn
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from roleml.library.models.arrays import leaves
 from roleml.library.models.frameworks import lightning_package_of
-from roleml.library.models.lightning_hooks import END_HOOKS, START_HOOKS
+from roleml.library.models.lightning_hooks import END_HOOKS, START_HOOKS, is_pruning
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.lightning_trainer import (
     load_callback_states,
@@ -91,24 +92,38 @@ class ClientFit:
             self._weights = deep_copy(module.state_dict())
         restore_counters(trainer, self.progress)
 
+        own_epoch_end = module.on_train_epoch_end
+
         def begin_epoch(*_: Any) -> None:
             if trainer.current_epoch == self.epoch:
                 if live is None and self.progress:
                     self._restore_training(trainer, modes)
+                if self.progress and not self.restarts_each_epoch:
+                    self._continue_loop(trainer)
                 contexts.enter_context(around_steps)
 
-        def end_epoch(*_: Any) -> None:
+        def begin_batch(_trainer: Any, _module: Any, _batch: Any, index: int) -> None:
+            if index == 0:  # the last epoch's metrics must not count for this one
+                for name in self.progress.get("metrics", ()):
+                    trainer.callback_metrics.pop(name, None)
+
+        def end_epoch() -> None:
+            own_epoch_end()  # the module may set `should_stop`, too
             trainer.should_stop = not is_last or self.restarts_each_epoch
 
         driver = type("RoleMLFit", (lightning_package_of(module).Callback,), {})()
         driver.on_fit_start = lambda *_: self._hand_over(trainer, live, callbacks)
         driver.on_train_epoch_start = begin_epoch
-        driver.on_train_epoch_end = end_epoch
+        driver.on_train_batch_start = begin_batch
         driver.on_fit_end = lambda *_: self._regroup(trainer, self._groups)  # the module is on the CPU
         driver.on_train_end = lambda *_: self._note_groups(trainer)
         modes = {layer: layer.training for layer in module.modules()}
         self._groups = []
-        with self._hooks_of_epoch(driver, callbacks, live, is_last=is_last), ExitStack() as contexts:
+        with (
+            self._hooks_of_epoch(driver, callbacks, live, is_last=is_last),
+            replaced_hooks(module, {"on_train_epoch_end": end_epoch}),
+            ExitStack() as contexts,
+        ):
             trainer.fit(module, batches)
         if trainer.current_epoch == self.epoch:  # there were no batches
             self._live = live
@@ -128,7 +143,7 @@ class ClientFit:
     ) -> Iterator[None]:
         """Give the trainer the live objects, and skip the hooks for a start or an end that this is not."""
         of_module: dict[str, Any] = {"configure_callbacks": lambda: [driver, *callbacks]}
-        of_callbacks = {}
+        of_callbacks: dict[str, Any] = {}
         if self.has_started:
             of_module |= dict.fromkeys(START_HOOKS, skip)
         if live is not None:
@@ -141,7 +156,8 @@ class ClientFit:
         with ExitStack() as undo:
             undo.enter_context(replaced_hooks(self._module, of_module))
             for callback in callbacks:
-                undo.enter_context(replaced_hooks(callback, of_callbacks))
+                if not is_pruning(callback):  # only its end gives the weights their names back
+                    undo.enter_context(replaced_hooks(callback, of_callbacks))
             yield
 
     def _hand_over(self, trainer: Any, live: _LiveObjects | None, callbacks: Sequence[Any]) -> None:
@@ -149,6 +165,7 @@ class ClientFit:
         if live is not None:
             trainer.strategy.lr_scheduler_configs = live.scheduler_configs
             self._regroup(trainer, self.progress["groups"])
+            _renew_optimizer_wrappers(self._module)
         elif self.progress and not self.restarts_each_epoch:
             load_callback_states(callbacks, self.progress)
             for callback, saved in zip(self._averaging(callbacks), self.progress["averages"], strict=True):
@@ -177,6 +194,14 @@ class ClientFit:
             if name in progress["held"]:
                 held.load_state_dict(progress["held"][name])
 
+    def _continue_loop(self, trainer: Any) -> None:
+        """Restore what a new `fit` has reset: the count of batches, the last metrics, and the gradients."""
+        trainer.fit_loop.epoch_loop.batch_progress.total.load_state_dict(self.progress["batches"])
+        trainer.callback_metrics.update(self.progress["metrics"])
+        for name, weight in self._module.named_parameters():
+            if name in self.progress["gradients"]:
+                weight.grad = self.progress["gradients"][name].to(weight.device, copy=True)
+
     def _further_progress(self, trainer: Any, callbacks: Sequence[Any]) -> dict[str, Any]:
         """Return the state that `progress_of` lacks for a resume, and an `id` of this state."""
         module = self._module
@@ -185,8 +210,18 @@ class ClientFit:
             checkpoint: dict[str, Any] = {"state_dict": {}}
             callback.on_save_checkpoint(trainer, module, checkpoint)
             averages.append(checkpoint)
+        gradients = {}
+        if not module.automatic_optimization:  # it may accumulate them across the end of an epoch
+            weights = module.named_parameters()
+            gradients = {name: weight.grad.detach() for name, weight in weights if weight.grad is not None}
         return {
             "id": uuid4().hex,
+            "batches": trainer.fit_loop.epoch_loop.batch_progress.total.state_dict(),
+            "metrics": {
+                name: torch.as_tensor(value).detach().cpu()
+                for name, value in trainer.callback_metrics.items()
+            },
+            "gradients": gradients,
             "groups": self._groups,
             "frozen": [name for name, weight in module.named_parameters() if not weight.requires_grad],
             "tracks_statistics": {
@@ -224,16 +259,34 @@ class ClientFit:
             for group, names in zip(own, group_names, strict=True):
                 before = list(group["params"])
                 group["params"][:] = [
-                    before[position] if name is None else weights[name] for position, name in enumerate(names)
+                    weights[name] if name in weights else before[position]
+                    for position, name in enumerate(names)
                 ]
                 for old, new in zip(before, group["params"], strict=False):
                     if old is not new and old in optimizer.state:
                         optimizer.state[new] = optimizer.state.pop(old)
 
 
+def _renew_optimizer_wrappers(module: Any) -> None:
+    """Replace results of `self.optimizers()` in a module's attributes, since they belong to one trainer."""
+    wrapper_class = lightning_package_of(module).core.optimizer.LightningOptimizer
+    current = {wrapper.optimizer: wrapper for wrapper in leaves(module.optimizers())}
+
+    def renew(value: Any) -> Any:
+        return current.get(value.optimizer, value) if isinstance(value, wrapper_class) else value
+
+    attributes = vars(module)
+    for name, value in attributes.items():
+        if type(value) in (list, tuple) and any(isinstance(each, wrapper_class) for each in value):
+            attributes[name] = type(value)(map(renew, value))
+        else:
+            attributes[name] = renew(value)
+
+
 def held_objects(trainer: Any) -> dict[str, Any]:
     """Return the optimisers and schedulers in a module's attributes that its trainer does not know."""
     known = [*trainer.optimizers, *(config.scheduler for config in trainer.lr_scheduler_configs)]
+    known += leaves(trainer.lightning_module.optimizers())
     return {
         f"{name}.{position}": value
         for name, attribute in vars(trainer.lightning_module).items()

@@ -31,7 +31,7 @@ class StepOptions:
     def __post_init__(self) -> None:
         if self.precision not in (None, *_HALF_TYPES):
             raise option_error("precision", f"is {self.precision!r}; write bf16 or fp16")
-        if self.accumulate is not None and (not isinstance(self.accumulate, int) or self.accumulate < 1):
+        if self.accumulate is not None and (self.accumulate % 1 or self.accumulate < 1):
             raise option_error("accumulate", f"is {self.accumulate!r}; write an integer of at least 1")
         if self.max_grad_norm is not None and not self.max_grad_norm > 0:
             raise option_error("max_grad_norm", f"is {self.max_grad_norm!r}; write a number above 0")
