@@ -438,7 +438,7 @@ def _read_in_worker(share: Share, positions: list[int], *, transforms: bool) -> 
     if transforms:
         pair = share.finish.pair(*pair)
     return [
-        torch.from_numpy(np.require(array, requirements="CW"))
+        torch.from_numpy(np.require(array, requirements=["C", "W"]))
         if array.nbytes >= _SHARED_FROM_BYTES and array.dtype != object
         else array
         for array in pair
