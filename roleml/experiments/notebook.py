@@ -60,6 +60,8 @@ def html(progress: Progress) -> str:
         head.append(progress.simulated)
     if progress.left_s is not None and not progress.finished:
         head.append(f"{clock(progress.left_s)} left")
+    if progress.batches:
+        head.append(escape(progress.batches))
     spans = "".join(f"<span>{item}</span>" for item in head)
     parts = [f'<div style="display:flex;gap:1.2em">{spans}</div>']
     if progress.total:

@@ -29,6 +29,7 @@ from roleml.messaging.requests import Pending
 from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
 from roleml.shared.interfaces import Runnable
+from roleml.shared.running_passes import public_passes
 
 #: The number of pending requests that a report lists, the oldest ones first.
 MOST_WAITING = 50
@@ -63,6 +64,7 @@ class Reports:
         """
         now, received, sent = time.monotonic(), self.mailbox.transport.stats(), self.mailbox.stats.sent
         waiting = self.mailbox.unanswered
+        passes = public_passes(self.ctx.profile.name)
         return {
             "actor": self.ctx.profile.name,
             "version": roleml.__version__,
@@ -76,6 +78,7 @@ class Reports:
             "has_account": True,
             "roles": {name: told for name in list(self.roles) if (told := self._role(name))},
             "running": {name: self.stats.running(name) for name in list(self.roles)},
+            **({"passes": [each._asdict() for each in passes]} if passes else {}),
             "relationships": {
                 name: sorted(map(str, self.ctx.relationships.get_relationship_view(name)))
                 for name in self.ctx.relationships.all_relationships()

@@ -47,6 +47,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         ticket.state,
         ticket.reason,
         position=server.position,
+        batches=server.batches if ticket.state == "running" else "",
         metrics=server.metrics,
         seconds=0.0 if ticket.began is None else (ticket.ended or now) - ticket.began,
         hosts=ticket.hosts,

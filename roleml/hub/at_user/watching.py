@@ -13,6 +13,7 @@ from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, progress_cells
+from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
 from roleml.messaging.exceptions import MsgConnectionError
 
 #: The interval at which the logs of a run are searched for new warnings.
@@ -32,6 +33,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     shown_position = ""
     shown_lines: list[str] = []
     logs_due_s = 0.0
+    batches_due_s = 0.0
     with tempfile.TemporaryDirectory() as folder:
         warnings = RunWarnings(client, number, Path(folder))
         for view in client.follow(number):
@@ -48,7 +50,9 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                         say(line)
                 logs_due_s = monotonic() + LOGS_S
             status = (view.state, view.reason, view.present, view.hanging, view.refusals)
-            if status != shown_status or view.position != shown_position:
+            shows_batches = view.batches and monotonic() > batches_due_s
+            if status != shown_status or view.position != shown_position or shows_batches:
+                batches_due_s = monotonic() + max(BATCHES_S, LEAST_SHARE * view.seconds)
                 lines = _progress_lines(view, explains=status != shown_status)
                 if lines != shown_lines:
                     say(*lines)
@@ -61,7 +65,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
 
 def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     """Return a line with a run's state and position. With `explains`, add the causes of a delay or error."""
-    head = "  ".join(filter(None, [view.state, *progress_cells(view)]))
+    head = "  ".join(filter(None, [view.state, *progress_cells(view), view.batches and f"({view.batches})"]))
     is_unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
     if not (explains and is_unusual):
         return [head]

@@ -56,6 +56,8 @@ class Activity:
     queue_filter: str = ""
     #: only from the server of a finished training: the devices that have no update in the model
     without_update: list[str] = field(default_factory=list)
+    #: only from the server: see `Progress.batches`
+    batches: str = ""
 
 
 @dataclass(frozen=True)
@@ -164,6 +166,8 @@ class RunView:
     notes: list[str] = field(default_factory=list)
     #: while it runs, a regular expression for the names of its queues
     queue_filter: str = ""
+    #: during a long round, the batch that the slowest site has reached
+    batches: str = ""
 
 
 @dataclass(frozen=True)

@@ -77,7 +77,9 @@ class Reporter:
         """Put the current round and its main metrics into the next report."""
         metrics = list(progress.steps[-1].metrics.items()) if progress.steps else []
         metrics.sort(key=lambda each: "accuracy" not in each[0])  # tables show it, so it must not be cut off
-        self.update(position=progress.position, metrics=dict(metrics[:MOST_METRICS]))
+        self.update(
+            position=progress.position, batches=progress.batches, metrics=dict(metrics[:MOST_METRICS])
+        )
 
     def leave(self, code: int, **fields: Any) -> NoReturn:
         """Send a last report, and end the process without waiting for its threads."""

@@ -11,6 +11,7 @@ from roleml.library.data.bases import Dataset
 from roleml.library.data.templates import SimpleDataset, XYDataset
 from roleml.library.data.views import DatasetBatchView
 from roleml.library.models.batch_size import samples_in
+from roleml.shared.running_passes import RunningPass
 
 
 def count_samples(data: Any) -> int | None:
@@ -46,6 +47,11 @@ def count_samples(data: Any) -> int | None:
     if isinstance(data, Dataset):
         return _count_indexed(data, utils)
     return None
+
+
+def shown_pass(actor: str, activity: str, data: Any, *, is_public: bool = False) -> RunningPass:
+    """Return a context in which progress displays show how many batches of `data` a model has read."""
+    return RunningPass(actor, activity, lambda: getattr(data, "expected_batches", 0), is_public=is_public)
 
 
 def with_sample_counter(data: Any) -> Any:

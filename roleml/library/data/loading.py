@@ -296,6 +296,16 @@ class Batches(DatasetBatchView):
         return self.dataset.finish.types
 
     @property
+    def reads_on_demand(self) -> bool:
+        """True if each pass reads images or a dataset's items again, and not just arrays in memory."""
+        return self.dataset.data is not None and bool(self.dataset.data.source.reads_on_demand)
+
+    @property
+    def expected_batches(self) -> int:
+        """The number of batches for a progress display, or 0 if only the user's sampler could tell."""
+        return 0 if self.__uses_sampler else self.number_of_batches
+
+    @property
     def number_of_batches(self) -> int:
         """The number of batches in one epoch. A custom sampler is run once to count them."""
         if not self.__uses_sampler:

@@ -91,6 +91,13 @@ class Source:
     warnings: list[str] = field(default_factory=list)
 
     @property
+    def reads_on_demand(self) -> bool:
+        """True if the samples are image files, or the items of a dataset that may read files."""
+        if self.datasets is not None:
+            return bool(self.datasets.reads_on_demand)
+        return self.noun == "images" and bool(self.files)
+
+    @property
     def raw(self) -> bool:
         """True if the batches bypass RoleML's preprocessing, and stay as the user's
         `collate_fn` makes them.

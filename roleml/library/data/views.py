@@ -23,6 +23,7 @@ from roleml.library.data.samplers import BUILTIN_SAMPLERS
 from roleml.library.data.templates import XYDataset, reader_of
 from roleml.shared.errors import noted
 from roleml.shared.importing import load
+from roleml.shared.running_passes import count_batch
 
 
 def identity(data: Any) -> Any:
@@ -113,7 +114,9 @@ class _Pass:
     def __next__(self) -> Any:
         """Return the next sample or batch. Raise `TaskCancelledError` if the current task was cancelled."""
         check_cancelled()
-        return next(self._items)
+        item = next(self._items)
+        count_batch()
+        return item
 
 
 class DatasetPointView(DatasetView):

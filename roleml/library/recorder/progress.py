@@ -18,8 +18,18 @@ from typing import Any, NamedTuple, TextIO
 
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.context import RoleInstanceID
-from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK, PARTICIPANTS, STEPS, Entry, leading_role
+from roleml.library.recorder.entries import (
+    CHOSEN_STEP,
+    MOST_STEPS,
+    OF_THE_WORK,
+    PARTICIPANTS,
+    STEPS,
+    Entry,
+    leading_role,
+)
+from roleml.shared.collections.nested import value_at
 from roleml.shared.printable import printable
+from roleml.shared.running_passes import PassState
 from roleml.shared.units import duration
 
 #: The number of metrics to show. Others are in the record.
@@ -28,6 +38,9 @@ MOST_METRICS = 3
 _KEPT_STEPS = 64
 _KEPT_WARNINGS = 100
 _MOST_NEW = 1000
+#: A step that takes longer than this shows its batches. A log gets such a line once in `BATCHES_S` at most.
+LONG_STEP_S = 2.0
+BATCHES_S = 10.0
 
 
 class Step(NamedTuple):
@@ -70,6 +83,8 @@ class Progress:
     earlier: Sequence[Step] = ()
     #: the time of a virtual clock; `elapsed_s` and `left_s` are always real
     simulated_s: float | None = None
+    #: during a long step, a text such as `client2 training: batch 12/80, 0:41 left`
+    batches: str = ""
 
     @property
     def simulated(self) -> str:
@@ -114,6 +129,7 @@ class Progress:
             self.simulated,
             clock(self.elapsed_s),
             "" if self.left_s is None or self.finished else f"{clock(self.left_s)} left",
+            self.batches and f"({self.batches})",
         ]
         return "  ".join(filter(None, parts))
 
@@ -197,6 +213,9 @@ class Tracker:
         self._shown_of: object = None
         self._changed: set[str] = set()
         self._latest: dict[str, Entry] = {}
+        self._passes: list[PassState] = []
+        #: the last completed step, and the elapsed time at which it was first seen
+        self._step_seen: tuple[float, float] = (0, 0.0)
 
     def begin(self) -> None:
         """Count the time from now."""
@@ -230,6 +249,11 @@ class Tracker:
         working = {name: _own_roles(report) for name, report in reports.items()}
         self.set_actors(name for name, roles in working.items() if roles)
         self.set_busy(name for name, roles in working.items() if any(role["executing"] for role in roles))
+        self.set_passes(each for name, report in reports.items() for each in _passes_in(name, report))
+
+    def set_passes(self, passes: Iterable[PassState]) -> None:
+        """Set the trainings and tests that are reading batches."""
+        self._passes = [each for each in passes if each.batch]
 
     def set_actors(self, names: Iterable[str]) -> None:
         """Set the actors that work for the run. They are its members as long as there are no metrics."""
@@ -270,7 +294,25 @@ class Tracker:
                 members=members,
                 warnings=warnings,
                 finished=finished,
+                batches="" if finished else self._describe_passes(done, elapsed_s),
             )
+
+    def _describe_passes(self, done: float, elapsed_s: float) -> str:
+        """Describe the pass that will end last, if the step after `done` is a long one."""
+        if done != self._step_seen[0]:
+            self._step_seen = done, elapsed_s
+        passes = self._passes
+        if not passes or elapsed_s - self._step_seen[1] < LONG_STEP_S:
+            return ""
+        last = max(passes, key=attrgetter("left_s", "actor"))
+        text = f"{last.actor} {last.activity}: batch {last.batch}"
+        if last.batches:
+            text += f"/{last.batches}"
+        if last.left_s:
+            text += f", {clock(last.left_s)} left"
+        if len(passes) > 1:
+            text += f"; {len(passes) - 1} more at work"
+        return text
 
     @property
     def role(self) -> str:
@@ -309,6 +351,19 @@ class Tracker:
         return Member(name, name in self._busy, next(iter(_metrics(self._latest.get(name)).values()), None))
 
 
+def _passes_in(actor: str, report: Mapping[str, Any]) -> list[PassState]:
+    """Return the well-formed passes in an actor's report. Earlier releases report none."""
+    passes = []
+    reported = report.get("passes")
+    for each in reported if isinstance(reported, list) else ():
+        activity, *numbers = (value_at(each, name) for name in PassState._fields[1:])
+        if activity in ("training", "testing") and all(
+            isinstance(number, int | float) and 0 <= number < MOST_STEPS for number in numbers
+        ):
+            passes.append(PassState(actor, activity, *numbers))
+    return passes
+
+
 def _own_roles(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return [role for name, role in report["roles"].items() if name != NATIVE_ROLE_NAME]
 
@@ -345,6 +400,8 @@ class PlainDisplay:
     def __call__(self, progress: Progress) -> None:
         since_s, news = progress.elapsed_s - self._shown_s, progress.position != self._shown
         due = news and since_s >= max(LEAST_S, LEAST_SHARE * progress.elapsed_s)
+        if progress.batches and since_s >= max(BATCHES_S, LEAST_SHARE * progress.elapsed_s):
+            due = True
         silent = since_s >= max(SILENCE_S, SILENCE_SHARE * progress.elapsed_s)
         if due or (news and progress.finished) or (silent and not progress.finished):
             self._shown, self._shown_s = progress.position, progress.elapsed_s

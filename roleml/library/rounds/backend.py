@@ -41,6 +41,10 @@ Notify = Callable[[RoleInstanceID, Invocation | BatchCall], object]
 class PoolBackend:
     """The default backend: each client is an actor, which gets a task of its own."""
 
+    #: True if the actors client1, client2 and so on are certain to have the coordinator's kind of model, and
+    #: their shares of its test part
+    clients_mirror_server = False
+
     def call(
         self, role: Role, channel: str, messages: Messages, key: str, notify: Notify
     ) -> Mapping[RoleInstanceID, Invocation]:

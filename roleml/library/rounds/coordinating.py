@@ -403,10 +403,17 @@ class BaseCoordinator(Role):
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         """Test the chosen model on the test parts, which the rounds have not used."""
-        tested = {}
+        tested: dict[str, Any] = {}
+        asks_clients = BaseCoordinator.test_at_clients.of(self) or progress.clients_validate
         if validation_data(self) is not None and self.dataset.implemented:
-            tested = self._test_on(self.dataset(), "test")
-        if BaseCoordinator.test_at_clients.of(self) or progress.clients_validate:
+            dataset = self.dataset()
+            tests = self._round_tests
+            if asks_clients and self._scored_models() is None and tests.can_test_for_clients(dataset):
+                tested, includes_clients = tests.for_server_and_clients(self.model(), dataset, self.goal)
+                asks_clients = not includes_clients
+            else:
+                tested = self._test_on(dataset, "test")
+        if asks_clients:
             try:
                 tested |= self._evaluate("test")
             except RuntimeError as error:  # the trained model is still a result

@@ -8,13 +8,17 @@ from contextlib import nullcontext
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.core.logs import warn_once
+from roleml.core.logs import active_actor, warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.data.counting import Passes
+from roleml.library.algorithms import ALGORITHMS
+from roleml.library.data.counting import Passes, shown_pass
+from roleml.library.data.loading import Batches
 from roleml.library.models.arrays import named
+from roleml.library.models.observed import is_read_on_demand
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.backend import backend_of
 from roleml.library.rounds.metrics import (
     CLIENTS,
     as_number,
@@ -27,6 +31,7 @@ from roleml.library.rounds.metrics import (
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress, Tests
+from roleml.library.scoring.by_client import ScoresByClient
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
@@ -63,11 +68,21 @@ class Measuring:
         Metrics of the part `test` come with their confidence intervals: see `intervals_of`.
         """
         test = ScoredTest(model, self.scores, for_intervals=part == "test")
-        with self._passes.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset) as data:
-            metrics = {name: as_number(value) for name, value in test.run(data).items()}
-        metrics |= test.tally.scores()
+        return self._complete_metrics(self._run_test(test, dataset), test, dataset, part)
+
+    def _run_test(self, test: ScoredTest, dataset: Any) -> dict[str, Any]:
+        """Run a test on the server's data, and return the model's own metrics."""
+        counted = self._passes.over(dataset) if isinstance(dataset, Iterator) else nullcontext(dataset)
+        with counted as data, shown_pass(active_actor() or "", "testing", dataset, is_public=True):
+            return {name: as_number(value) for name, value in test.run(data).items()}
+
+    def _complete_metrics(
+        self, own: dict[str, Any], test: ScoredTest, dataset: Any, part: str | None
+    ) -> dict[str, Any]:
+        """Return a model's `own` metrics with the scores and intervals of its test, named for the part."""
+        metrics = own | test.tally.scores()
         if part == "test":
-            metrics |= intervals_of(model, dataset, metrics, self.scores, test.predictions)
+            metrics |= intervals_of(test.model, dataset, metrics, self.scores, test.predictions)
         return of_part(part, metrics)
 
     def request(self, part: str | None) -> dict[str, Any]:
@@ -195,12 +210,47 @@ class Evaluation(Measuring):
         if self._aggregation.algorithm.partial is True:
             return {}
         metrics = self.here(model, dataset, part)
+        self._warn_if_diverged(metrics)
+        return metrics
+
+    def _warn_if_diverged(self, metrics: Mapping[str, Any]) -> None:
         name = failed_loss(metrics)
         if name is not None:
             warn_once(
                 self._role.logger, f"the model of {self._role.id} has diverged: its {name} is not finite"
             )
-        return metrics
+
+    def can_test_for_clients(self, dataset: Any) -> bool:
+        """Return True if the clients would read the server's test part again, to run the same model on it."""
+        algorithm = self._aggregation.algorithm
+        may_be_personal = algorithm.partial is True or algorithm.spec["type"] not in ALGORITHMS.keys() - {
+            "ditto"
+        }
+        if may_be_personal or self._aggregation.sums or not backend_of(self._role).clients_mirror_server:
+            return False
+        if not isinstance(dataset, Batches) or not is_read_on_demand(dataset):
+            return False
+        return len(self._aggregation.pool.all()) == len(dataset.dataset.data.clients)
+
+    def for_server_and_clients(self, model: Any, batches: Batches, goal: Goal) -> tuple[dict[str, Any], bool]:
+        """Test a model in one pass, if `can_test_for_clients`. Return the metrics of `at_server`.
+
+        Also return True if they include those of `at_clients`. Otherwise, the clients must still test.
+        """
+        by_client = ScoresByClient(model, batches, self.scores)
+        test = ScoredTest(model, self.scores, for_intervals=True, observers=[by_client.add])
+        own = self._run_test(test, batches)
+        metrics = self._complete_metrics(own, test, batches, "test")
+        metrics |= of_part("test", by_client.rare_class_scores())
+        self._warn_if_diverged(metrics)
+        values = by_client.answers(own, test.predictions(batches)) if by_client.is_complete else None
+        if values is None:
+            return metrics, False
+        clients = sorted(self._aggregation.pool.all(), key=lambda each: (len(each.actor_name), each))
+        answers = [
+            Answer(client, Message({}, {}), value) for client, value in zip(clients, values, strict=True)
+        ]
+        return metrics | self.of_clients(answers, goal, self._role.logger), True
 
     @measuring()
     def at_clients(

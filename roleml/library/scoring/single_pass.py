@@ -28,7 +28,7 @@ class ScoredTest:
         observers: Sequence[Observe] = (),
     ) -> None:
         self.tally = Tally(scores)
-        self._model = model
+        self.model = model
         self._has_scores = bool(scores)
         self._collector = PredictionCollector(model, scores)
         self._scores = scores
@@ -42,15 +42,15 @@ class ScoredTest:
 
     def run(self, data: Any) -> dict[str, Any]:
         """Test the model on batches, and return its own metrics. Call this once."""
-        observed_test = declared(self._model, "observed_test") if self._observers else None
+        observed_test = declared(self.model, "observed_test") if self._observers else None
         metrics: dict[str, Any]
         if observed_test is None:
-            metrics = self._model.test(data)
+            metrics = self.model.test(data)
         else:
             metrics = observed_test(data, self._observe)
         if self._has_scores and not self._has_observed:
             for x, y in data:
-                self._observe(ObservedBatch(y, partial(self._model.scores, x)))
+                self._observe(ObservedBatch(y, partial(self.model.scores, x)))
         return metrics
 
     def predictions(self, data: Any) -> Predictions | None:
@@ -60,7 +60,7 @@ class ScoredTest:
         if isinstance(data, Iterator):  # the test has used it up
             return None
         # a user's `evaluate` may work in windows, because a whole scan is too large for the model
-        return predictions_of(self._model, data, self._scores, of_images=not is_read_on_demand(data))
+        return predictions_of(self.model, data, self._scores, of_images=not is_read_on_demand(data))
 
     def _observe(self, batch: ObservedBatch) -> None:
         self._has_observed = True
@@ -69,4 +69,4 @@ class ScoredTest:
 
     def _count(self, batch: ObservedBatch) -> None:
         if len(batch.labels):
-            self.tally.count_batch(self._model, batch.scores(), batch.labels)
+            self.tally.count_batch(self.model, batch.scores(), batch.labels)

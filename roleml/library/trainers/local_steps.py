@@ -13,6 +13,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.views import DatasetBatchView
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.shared.errors import option_error
+from roleml.shared.running_passes import count_batch
 
 
 def split_steps(options: Mapping[str, Any]) -> tuple[int | None, dict[str, Any]]:
@@ -79,11 +80,12 @@ class RoundBatches:
 
     def __init__(self, data: Any, count: int) -> None:
         self._data = data
-        self.number_of_batches = count
+        self.number_of_batches = self.expected_batches = count
 
     def __iter__(self) -> Iterator[Any]:
         for batch in self._read():
             check_cancelled()
+            count_batch()
             yield batch
 
     def __getattr__(self, name: str) -> Any:

@@ -10,7 +10,7 @@ from typing import Any
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
-from roleml.library.data.counting import Passes, count_samples
+from roleml.library.data.counting import Passes, count_samples, shown_pass
 from roleml.library.models.bases import Testable
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally
@@ -41,7 +41,11 @@ class LocalTester:
         if not isinstance(model, Testable):
             raise TypeError(f"role {name!r} cannot test: {type(model).__qualname__} has no method 'test'")
         test = ScoredTest(model, scores)
-        with self._passes.over(data()) as dataset, as_client(self._role, dataset):
+        with (
+            self._passes.over(data()) as dataset,
+            as_client(self._role, dataset),
+            shown_pass(self._role.id.actor_name, "testing", dataset),
+        ):
             metrics = test.run(dataset)
         if self._passes.samples is None:
             return metrics, 1, test.tally

@@ -27,7 +27,7 @@ from roleml.library.algorithms import (
 )
 from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
-from roleml.library.data.counting import Passes, count_samples
+from roleml.library.data.counting import Passes, count_samples, shown_pass
 from roleml.library.data.loading import Batches
 from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
@@ -254,7 +254,9 @@ class LocalTrainer:
         steps, hyperparams = split_steps(hyperparams)
         seeded = seeded_training(self._role, self.epoch, model, data)
         with seeded, self.batches_of_epoch(model, data, steps, prefix) as batches:
-            result = model.train(batches, **hyperparams)
+            is_public = not (self.private or self.updates.summed)
+            with shown_pass(self._role.id.actor_name, "training", batches, is_public=is_public):
+                result = model.train(batches, **hyperparams)
         pace_training(self.passes.samples or 0, time.perf_counter() - began_s)
         metrics = self.completed(result, prefix, time.perf_counter() - began_s)
         planner.report(result)

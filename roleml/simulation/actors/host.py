@@ -30,6 +30,7 @@ from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
 from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.interfaces import Runnable
+from roleml.shared.running_passes import all_passes
 from roleml.simulation.actors.allocator import reuse_freed_memory
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
@@ -323,9 +324,10 @@ class Host:
         """The number of finished handlers and logged metrics. If it stops rising, the run is stuck."""
         return self._feed.work_done
 
-    def busy(self) -> set[str]:
-        """Return the actors with a running handler."""
-        return self._feed.busy()
+    def busy(self) -> tuple[set[str], list[tuple[Any, ...]]]:
+        """Return the actors with a running handler, and the `PassState` of each of their passes."""
+        actors = self._feed.busy()
+        return actors, [tuple(each) for each in all_passes() if each.actor in actors]
 
     def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:
         """Return the report of each actor that is not dormant, or of those that have one of these names."""

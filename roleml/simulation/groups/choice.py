@@ -20,8 +20,10 @@ from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.experiments.configs import CONDUCTOR, DeployedConfigs
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import DEFAULT_CONDUCTOR
+from roleml.experiments.short_form.options import FEDERATED
 from roleml.library.compat import declared, may_be_edited
 from roleml.names import with_released_names
+from roleml.shared.collections.nested import value_at
 from roleml.shared.interfaces import Runnable
 from roleml.simulation.groups.backend import Placement
 from roleml.simulation.groups.blueprint import complete_implementations
@@ -60,7 +62,11 @@ class Grouping:
                     yield {**own_config, GROUPS: self.movable_actors}
             return
         if not self.members:
-            yield from (all_configs[name] for name in all_configs if name not in dormant)
+            for own_config in (all_configs[name] for name in all_configs if name not in dormant):
+                if self.trainers.clients_mirror_server and "coordinator" in own_config["roles"]:
+                    yield {**own_config, GROUPS: self.trainers}
+                else:
+                    yield own_config
             return
         assert isinstance(all_configs, DeployedConfigs)
         group_by_first_client = {names[0]: group for group, names in self.members.items()}
@@ -111,6 +117,25 @@ class _ActorKind(NamedTuple):
 
 def choose_groups(experiment: Experiment, all_configs: Configs, broker: str) -> Grouping:
     """Return a group for each worker. If the trainers need separate actors, return no group, and why."""
+    grouping = _group_clients(experiment, all_configs, broker)
+    if isinstance(all_configs, DeployedConfigs):
+        grouping.trainers.clients_mirror_server = _has_only_generated_roles(experiment)
+    return grouping
+
+
+def _has_only_generated_roles(experiment: Experiment) -> bool:
+    """Return True for a training with a built-in architecture, without changes or simulated devices."""
+    short = experiment.short or {}
+    if FEDERATED not in short or short.keys() - {FEDERATED, "experiment"} or experiment.devices:
+        return False
+    from roleml.library.architectures import ARCHITECTURES  # needs NumPy
+
+    architecture = short[FEDERATED].get("architecture") or "server"
+    return str(value_at(architecture, "type") or architecture) in ARCHITECTURES
+
+
+def _group_clients(experiment: Experiment, all_configs: Configs, broker: str) -> Grouping:
+    """Return the groups of `choose_groups`."""
     if not isinstance(all_configs, DeployedConfigs) or experiment.separate_actors:
         return Grouping()
     kinds = _actor_kinds(all_configs)

@@ -30,6 +30,7 @@ from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.record import SURVEY_S, Record
 from roleml.messaging.stats import Sent
 from roleml.monitoring.backlog import RunTasks
+from roleml.shared.running_passes import PassState
 from roleml.shared.tracebacks import add_frames
 from roleml.shared.waiting import first_result
 from roleml.simulation.actors.dormant import choose_dormant
@@ -379,8 +380,10 @@ class Hosts:
             self._record.add_accounts(lambda known: chain(*self._call_responsive_hosts("accounts", known)))
 
     def _update_busy_actors(self) -> None:
-        """Tell the progress display which actors have a running handler."""
-        self._record.tracker.set_busy(chain.from_iterable(self._call_responsive_hosts("busy")))
+        """Tell the progress display which actors have a running handler, and at which batch they are."""
+        answers = self._call_responsive_hosts("busy")
+        self._record.tracker.set_busy(actor for actors, _ in answers for actor in actors)
+        self._record.tracker.set_passes(PassState(*each) for _, passes in answers for each in passes)
 
     def _record_item(self, item: Entry | LogLine) -> None:
         """Write an entry of metrics or a log line to the record."""
