@@ -32,11 +32,12 @@ BENCHMARKS: dict[str, list[str]] = {
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
+    "disk": [],
     "large_model": [],
     "week": [],
 }
 #: the benchmarks whose number of runs for each program can be set
-WITH_TURNS = ("real_models", "simulation")
+WITH_TURNS = ("real_models", "simulation", "disk")
 WORSE = 1.15
 
 
@@ -126,7 +127,9 @@ def main() -> int:
     parser.add_argument(
         "--only", choices=BENCHMARKS, action="append", metavar="NAME", help=", ".join(BENCHMARKS)
     )
-    parser.add_argument("--turns", type=int, help="runs of each simulation with each program (default: 3)")
+    parser.add_argument(
+        "--turns", type=int, help="runs of each simulation with each program (default: 3, or 1 for disk)"
+    )
     parser.add_argument("--strict", action="store_true", help="exit code 1 if a result has become worse")
     options = parser.parse_args()
     names = options.only or list(BENCHMARKS)

@@ -352,3 +352,44 @@ def test_a_copy_normalises_as_in_its_own_fit() -> None:
     model.compile("sgd", "sparse_categorical_crossentropy")
     data = x, CLIENTS[0][1]
     assert_same(train_in_order(model, [data], rounds=1).model, fit(model, data))
+
+
+class Slices(keras.utils.PyDataset):  # type: ignore[misc,name-defined]  # Keras has no types
+    """Arrays in batches of eight."""
+
+    def __init__(self, *arrays: Any) -> None:
+        super().__init__()
+        self.arrays = arrays
+
+    def __len__(self) -> int:
+        return -(-len(self.arrays[0]) // 8)
+
+    def __getitem__(self, number: int) -> tuple[Any, ...]:
+        return tuple(array[8 * number : 8 * number + 8] for array in self.arrays)
+
+
+def test_a_py_dataset_ends_with_the_weights_and_scores_of_its_own_fit() -> None:
+    model = build()
+    held_out = Slices(*CLIENTS[1])
+    options: dict[str, Any] = {"validation": held_out, "test": held_out, "scores": ["f1"], "quiet": True}
+    run = federated.train(model, [Slices(*CLIENTS[0])], rounds=1, epochs=2, **options)
+    assert_same(run.model, fit(model, CLIENTS[0], epochs=2))
+    x, y = CLIENTS[1]
+    predicted = model.predict(x, verbose=0).argmax(axis=1)
+    loss = model.evaluate(held_out, verbose=0, return_dict=True)["loss"]
+    for prefix in ("", "clients."):
+        assert run.result[f"{prefix}test_loss"] == pytest.approx(loss, rel=1e-4)
+        assert run.result[f"{prefix}test_accuracy"] == pytest.approx((predicted == y).mean())
+        assert run.result[f"{prefix}test_f1"] == pytest.approx(f1_score(y, predicted, average="macro"))
+
+
+def test_sample_weights_and_several_inputs_are_refused_by_name() -> None:
+    x, y = CLIENTS[0]
+    weighted = x, y, np.ones(len(y))
+    for data in (weighted, [weighted, weighted], {"train": weighted}, [Slices(*weighted)]):
+        with pytest.raises(ValueError, match="sample weights"):
+            federated.train(build, data, quiet=True)
+    for inputs in ([x, x], (x, x), {"a": x, "b": x}):
+        for several in ((inputs, y), [(inputs, y)] * 2):
+            with pytest.raises(ValueError, match="several inputs"):
+                federated.train(build, several, quiet=True)
