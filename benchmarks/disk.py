@@ -75,6 +75,7 @@ def plain_loop(model: nn.Module, loaders: Sequence[Any], rounds: int) -> None:
 
 def with_roleml(model: nn.Module, loaders: Sequence[Any], rounds: int, **options: Any) -> None:
     *clients, validation, test = loaders
+    options["batch_size"] = clients[0].batch_size
     federated.train(model, clients, validation=validation, test=test, rounds=rounds, quiet=True, **options)
 
 

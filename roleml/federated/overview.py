@@ -52,11 +52,14 @@ from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
+from roleml.shared.running_passes import waited_for_data_s
 from roleml.shared.units import counted, size
 from roleml.simulation.worker_processes.auto import useful_workers, would_workers_pay
 
 #: The summary suggests a faster way after a run of at least this time.
 SLOW_S = 5.0
+#: For a shorter time of reading, the start of workers would not pay.
+LONG_READING_S = 1.0
 _CANNOT_PREDICT = "this model cannot predict, since the clients keep a part of it"
 
 
@@ -92,6 +95,7 @@ class Overview:
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
         self._processor_s_before = time.process_time()
+        self.__waited_s_before = waited_for_data_s()
         self.__per_class_by_folder: dict[Path, Any] = {}
 
     def told(self) -> AbstractContextManager[None]:
@@ -456,7 +460,11 @@ class Overview:
                     "faster",
                     f"{_command_with_options(command, {'stack': stack})}; the result differs by rounding",
                 )
-        if would_workers_pay(
+        loader_workers = self._suggested_loader_workers(outcome)
+        if loader_workers:
+            suggestion = _command_with_options(command, {"loader_workers": loader_workers})
+            yield "faster", f"{suggestion}; the run has mostly waited for its data"
+        elif would_workers_pay(
             self.experiment, outcome.seconds, time.process_time() - self._processor_s_before
         ):
             yield "faster", f"{_command_with_options(command, {'workers': 'auto'})}; most cores were idle"
@@ -465,6 +473,16 @@ class Overview:
         else:
             others = f"{shlex.quote(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
+
+    def _suggested_loader_workers(self, outcome: Outcome) -> int | None:
+        """Return a value for `loader_workers` if the run has read items itself for most of its time."""
+        waited_s = waited_for_data_s() - self.__waited_s_before
+        data = self._known_data
+        if data is None or waited_s < max(LONG_READING_S, outcome.seconds / 2):
+            return None
+        if data.source.datasets is not None and data.source.datasets.are_streams:
+            return None
+        return min(max(os.cpu_count() or 1, 2), 4)
 
     def _suggested_stack(self) -> int | None:
         """Return how many clients' models to train as one computation (the option `stack`) to save time.

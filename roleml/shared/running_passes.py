@@ -89,3 +89,18 @@ def all_passes() -> list[PassState]:
 def public_passes(actor: str) -> list[PassState]:
     """Return the progress of those passes of an actor that its report may have."""
     return [each.state() for each in _running.copy() if each.is_public and each.actor == actor]
+
+
+#: the seconds that this process has waited for files or items, without a loader's workers
+_waited_s = [0.0]
+
+
+def add_wait_for_data(seconds: float) -> None:
+    """Count a time in which a pass has read items itself. Threads may lose a count."""
+    if _current.get() is not None:
+        _waited_s[0] += seconds
+
+
+def waited_for_data_s() -> float:
+    """Return the sum of all such times. As with `time.process_time`, only differences have a meaning."""
+    return _waited_s[0]

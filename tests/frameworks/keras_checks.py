@@ -362,7 +362,7 @@ class Slices(keras.utils.PyDataset):  # type: ignore[misc,name-defined]  # Keras
         self.arrays = arrays
 
     def __len__(self) -> int:
-        return -(-len(self.arrays[0]) // 8)
+        return len(range(0, len(self.arrays[0]), 8))
 
     def __getitem__(self, number: int) -> tuple[Any, ...]:
         return tuple(array[8 * number : 8 * number + 8] for array in self.arrays)
@@ -386,7 +386,13 @@ def test_a_py_dataset_ends_with_the_weights_and_scores_of_its_own_fit() -> None:
 def test_sample_weights_and_several_inputs_are_refused_by_name() -> None:
     x, y = CLIENTS[0]
     weighted = x, y, np.ones(len(y))
-    for data in (weighted, [weighted, weighted], {"train": weighted}, [Slices(*weighted)]):
+    for data in (
+        weighted,
+        [weighted, weighted],
+        {"train": weighted},
+        [Slices(*weighted)],
+        list(zip(*weighted, strict=True)),
+    ):
         with pytest.raises(ValueError, match="sample weights"):
             federated.train(build, data, quiet=True)
     for inputs in ([x, x], (x, x), {"a": x, "b": x}):

@@ -20,6 +20,7 @@ from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.models.lightning import LightningModel
 from roleml.library.models.torch.wrapped import ModuleModel
+from roleml.library.rounds.evaluation import Measuring
 from roleml.library.trainers.local_testing import restoring_model
 from roleml.messaging.codec import Codec
 from tests.frameworks import lightning_models as mine
@@ -436,3 +437,33 @@ def test_the_scale_of_a_standardised_target_does_not_leave_a_site() -> None:
     public = FormatDescriber({**section, "source": "north"}).public_format([])
     assert "scale" not in public.module_arguments
     assert public.schema["target_mean"] == [0]
+
+
+class CountedBatches:
+    reads_on_demand = True
+
+    def __init__(self, batches: list[Any]) -> None:
+        self.batches = batches
+        self.passes = 0
+
+    def __len__(self) -> int:
+        return len(self.batches)
+
+    def __iter__(self) -> Any:
+        self.passes += 1
+        yield from self.batches
+
+
+class OnlyLoss(mine.Usual):
+    def validation_step(self, batch: Any, index: int) -> None:
+        self.log("val_loss", self.training_step(batch, index))
+
+
+@pytest.mark.parametrize("module", [mine.Usual, OnlyLoss])
+def test_batches_from_disk_are_read_once_for_the_same_scores(module: Any) -> None:
+    model = LightningModel(module=module, shape=[4], outputs=3)
+    batches = list(loader(CLIENTS[0]))
+    from_disk = CountedBatches(batches)
+    measuring = Measuring(["f1"])
+    assert measuring.here(model, from_disk, "test") == measuring.here(model, batches, "test")
+    assert from_disk.passes == 1

@@ -22,6 +22,7 @@ FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
 SAMPLES = {
     "torch": (
         "(own_fit and not (OneCycle or WithoutForward)) or averages or without_a_seed or with_noise "
+        "or read_once "
         "or refused or data_module or fedprox or a_rate_keeps or bytecode or began_as or old_site "
         "or standardised or one_hot or metric_names or step_options or across_rounds"
     ),

@@ -16,6 +16,7 @@ from roleml.experiments.short_form.label_options import loss_needs_signed_labels
 from roleml.experiments.short_form.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data, not_warning
+from roleml.library.data.keras_data import is_keras_dataset
 from roleml.library.data.tables.source import TableSource
 from roleml.library.models.arrays import leaves
 from roleml.library.models.frameworks import is_data_module
@@ -45,7 +46,7 @@ def adapt_data_to_model(plan: Plan) -> Plan:
     if options.model is None or options.data is None or isinstance(with_objects(options.data), Data):
         return plan
     plan = with_label_options(plan)
-    if _has_data_modules(with_objects(options.data)):
+    if _brings_batch_size(with_objects(options.data)):
         plan = with_loader_options(plan)
     data = plan.data
     if data is None or not _may_need_raw_batches(plan, data):
@@ -82,9 +83,10 @@ def _preprocessing_changes_labels(data: Data) -> bool:
     return data.schema.task == "classification" and are_quantities and bool((labels != encoded).any())
 
 
-def _has_data_modules(source: Any) -> bool:
-    """Tell whether the option `data` is a `LightningDataModule`, or has one for each client."""
-    return is_data_module(next(leaves(source), None))
+def _brings_batch_size(source: Any) -> bool:
+    """Tell whether the option `data` is a data module or a dataset of Keras, or has one for each client."""
+    first = next(leaves(source), None)
+    return is_data_module(first) or is_keras_dataset(first)
 
 
 def _choose_format_by_trial(plan: Plan, data: Data, module: Any) -> Plan:

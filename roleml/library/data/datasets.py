@@ -66,6 +66,8 @@ class Datasets:
             for items in self.each:  # else one part or client would get the samples of another
                 if items.sampler is not None and sum(each.dataset is items.dataset for each in self.each) > 1:
                     items.drop_undrawn_items()
+        #: False if all items are in lists or tensors
+        self.reads_on_demand = not all(_is_in_memory(items.dataset) for items in self.each)
         #: True if the training items only stand for streams: see `streams.py`
         self.are_streams = any(isinstance(items.dataset, StoredItems) for items in self.each)
         custom_collate = next((each.collate for each in self.each if each.collate), None)
@@ -99,8 +101,7 @@ class Datasets:
         may_be_tokens = self.raw and self._options.task in (None, "classification")
         scanner = Scanner(self.each, self._collate_fns, self.layout, rules.counts_targets, may_be_tokens)
         numbers = range(len(self.each))
-        is_slow = not all(_is_in_memory(items.dataset) for items in self.each)
-        if is_slow and not (rules.needs_classes or self.raw or any(self._collate_fns)):
+        if self.reads_on_demand and not (rules.needs_classes or self.raw or any(self._collate_fns)):
             first_items = self._scan_once(scanner, tuple(min(1, len(items)) for items in self.each))
             labels = [self._labels_in(number, first_items[number]) for number in numbers]
             if all(each and type(each[0]) is int for each in labels):

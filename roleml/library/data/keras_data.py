@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from typing import Any
 
 from roleml.core.actor import rng_state
 from roleml.library.data.options import DataOptions
+from roleml.library.data.sources import Piece
 from roleml.library.models.arrays import as_array, leaves
 
 NO_WEIGHTS = (
@@ -18,7 +19,7 @@ NO_SEVERAL_INPUTS = (
     "RoleML does not give several inputs to a Keras model, as in ([a, b], y); join them in one array that "
     "the model slices, or train in a 'script'. For a torch module, pass TensorDataset(a, b, y)"
 )
-READ_ONCE = (
+_READ_ONCE = (
     "a single PyDataset or tf.data.Dataset is read once and then divided, so its random augmentation is the "
     "same in each epoch; to read it in each epoch, pass a list with one for each client"
 )
@@ -58,11 +59,16 @@ class KerasSamples:
         batches.on_epoch_end()
 
 
+def is_keras_dataset(data: Any) -> bool:
+    """Return True for a `PyDataset` or a `tf.data.Dataset`."""
+    return _is_py_dataset(data) or hasattr(type(data), "as_numpy_iterator")
+
+
 def has_keras_batches(data: Any) -> bool:
     """Return True for a `PyDataset`, and for a `tf.data.Dataset` whose elements are batches."""
     if _is_py_dataset(data):
         return True
-    if not hasattr(type(data), "as_numpy_iterator"):
+    if not is_keras_dataset(data):
         return False
     first = next(data.as_numpy_iterator(), None)
     shapes = [getattr(value, "shape", ()) for value in leaves(first)]
@@ -72,6 +78,18 @@ def has_keras_batches(data: Any) -> bool:
         return True
     # with `drop_remainder`, the size is fixed, like the height of one image and its mask
     return len(shapes[0]) > 3 or (len(shapes[0]) > 1 and shapes[0][1:2] != shapes[-1][1:2])
+
+
+def warnings_for_single_pass(pieces: Sequence[Piece], options: DataOptions) -> list[str]:
+    """Warn of Keras's batches for training that are not streamed. Raise ValueError for endless ones."""
+    unstreamed = [piece for piece in pieces if isinstance(piece.content, KerasSamples)]
+    if any(piece.content.is_endless for piece in unstreamed):
+        raise ValueError(
+            "an endless PyDataset or tf.data.Dataset cannot be divided or tested on; let it end, or pass a "
+            "list with one for each client, and add 'local_steps'"
+        )
+    is_divided = options.clients and any(piece.part in (None, "train") for piece in unstreamed)
+    return [_READ_ONCE] if is_divided else []
 
 
 def refuse_weights_and_several_inputs(data: Any, options: DataOptions) -> None:
@@ -93,9 +111,9 @@ def refuse_weights_and_several_inputs(data: Any, options: DataOptions) -> None:
         is_table = isinstance(x, dict) and all(len(shape) == 1 for shape in shapes)
         if shapes and not is_table and all(shape[:1] == (samples,) for shape in shapes):
             raise ValueError(NO_SEVERAL_INPUTS)
-    if weights and getattr(weights[0], "shape", ()) == getattr(x, "shape", ())[:1] == (samples,):
-        if client_count == 1 or as_array(weights[0]).dtype.kind == "f":
-            raise ValueError(NO_WEIGHTS)
+    has_weights = weights and getattr(weights[0], "shape", ()) == getattr(x, "shape", ())[:1] == (samples,)
+    if has_weights and (client_count == 1 or as_array(weights[0]).dtype.kind == "f"):
+        raise ValueError(NO_WEIGHTS)
 
 
 def _is_py_dataset(data: Any) -> bool:
@@ -109,8 +127,10 @@ def _arrays_in(batch: Any) -> list[Any]:
     fields = [each for each in batch if each is not None] if isinstance(batch, tuple | list) else [batch]
     if len(fields) > 2:
         raise ValueError(NO_WEIGHTS)
-    if isinstance(fields[0], tuple | list | Mapping):
+    has_several_inputs = isinstance(fields[0], tuple | list | Mapping)
+    if has_several_inputs:
         raise ValueError(NO_SEVERAL_INPUTS)
-    if isinstance(fields[-1], tuple | Mapping):
+    has_several_targets = isinstance(fields[-1], tuple | Mapping)
+    if has_several_targets:
         raise ValueError("the batches have several targets; join them in one array, or train in a 'script'")
     return [as_array(each).copy() for each in fields]

@@ -31,6 +31,7 @@ from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import NamedPair
 from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
+from roleml.shared.running_passes import add_wait_for_data
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.data")
@@ -279,8 +280,6 @@ class Batches(DatasetBatchView):
         self.__workers = share.requested_workers()
         #: the number of worker processes that the user has requested
         self.workers = self.__workers.count
-        #: the seconds that all passes have waited for the items of a dataset, or for files
-        self.waited_s = 0.0
         self.__seed = f"{seed} {client or 0}"
         #: the number of training passes with workers so far, which is part of each batch's seed
         self.__passes = 0
@@ -359,7 +358,7 @@ class Batches(DatasetBatchView):
             batches = self.__load_in_workers(list(index_batches))
         else:
             batches = self.__load_here(index_batches)
-        if share.datasets is not None or (share.data is not None and share.data.source.files):
+        if self.reads_on_demand and not self.workers:
             batches = self.__timed(batches)
         return with_field_names(batches, share)
 
@@ -403,10 +402,10 @@ class Batches(DatasetBatchView):
         return (share.finish.pair(x, y) for x, y in read)
 
     def __timed(self, batches: Iterator[Any]) -> Iterator[Any]:
-        """Yield the batches, and add the time until each one arrives to `waited_s`."""
+        """Yield the batches, and count the time until each one arrives."""
         asked_s = time.perf_counter()
         for batch in batches:
-            self.waited_s += time.perf_counter() - asked_s
+            add_wait_for_data(time.perf_counter() - asked_s)
             yield batch
             asked_s = time.perf_counter()
 

@@ -26,6 +26,13 @@ from roleml.library.data.held_out_clients import (
     without_held_out,
 )
 from roleml.library.data.holdout import drop_samples_without_group_or_time
+from roleml.library.data.keras_data import (
+    KerasSamples,
+    has_keras_batches,
+    is_keras_dataset,
+    refuse_weights_and_several_inputs,
+    warnings_for_single_pass,
+)
 from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.mnist import read_parts
 from roleml.library.data.object_reader import image_column, is_itemised, read_objects
@@ -80,8 +87,10 @@ def open_source(
     warnings: list[str] = []
     pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
     pieces = _without_held_out_files(pieces, excluded, options)
+    for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
     if not loads_as_released:
         pieces = with_stored_streams(pieces, options, findings, warnings)
+    warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):
         raise ValueError(
             "the data are an IterableDataset, and a stream cannot be divided among clients; load them "
@@ -118,6 +127,8 @@ def open_source(
 
         readers["image folders"] = partial(read_folders, held_out=excluded)
     samples = readers[kinds.pop()](pieces, options)
+    if isinstance(for_training, KerasSamples):
+        samples.batch_size = for_training.batch_size
     if options.loader_workers and samples.datasets is None and samples.noun != "images":
         raise option_error(
             "loader_workers", "is for images, and for datasets and loaders with a length; remove it"
@@ -257,6 +268,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
     files, and a list yields one entry per client. Append to `warnings` if something is skipped.
     """
     content, client, part = piece
+    refuse_weights_and_several_inputs(content, options)
     if isinstance(content, str | os.PathLike):
         path = Path(content).expanduser().absolute()
         loaded = _load_as_object(path, os.fspath(content))
@@ -274,6 +286,8 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         if options.clients is None:
             raise ValueError("the data are a function of the client's number; add 'clients'")
         inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
+    elif has_keras_batches(content):
+        inner = [Piece(KerasSamples(content), client, part)]
     elif is_stream(content):
         yield piece
         return
@@ -394,7 +408,7 @@ def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
             _is_data_source(entry, among_clients=True) or getattr(entry, "shape", ())
             for entry in value.values()
         )
-    if is_stream(value):
+    if is_stream(value) or is_keras_dataset(value):
         return True
     is_dataset = hasattr(value, "__len__") and not is_array(value) and not isinstance(value, range)
     return isinstance(value, os.PathLike) or is_frame(value) or is_dataset or is_data_module(value)

@@ -88,6 +88,10 @@ class StreamBatches(Batches):
         self._batch_count: int | None = None
 
     @property
+    def expected_batches(self) -> int:
+        return self._batch_count or 0
+
+    @property
     def number_of_batches(self) -> int:
         """The number of batches in the last epoch. Before the first one, this reads the stream to count."""
         if self._batch_count is None:

@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.library.data.keras_data import KerasSamples
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Array, Piece, SpooledArray
 from roleml.library.floors import floors
@@ -30,6 +31,8 @@ _MOST_TEST_BYTES = 4 << 30
 
 def is_stream(data: Any) -> bool:
     """Return True for an `IterableDataset` of torch or Hugging Face, and for a loader that batches one."""
+    if isinstance(data, KerasSamples):
+        return True
     if getattr(type(data), "__iter__", None) is None:
         return False
     if hasattr(data, "batch_sampler") and data.batch_sampler is not None:

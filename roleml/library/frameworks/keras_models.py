@@ -7,6 +7,7 @@ from functools import cache
 from typing import Any
 
 from roleml.library.data.data import Data, not_warning
+from roleml.library.data.keras_data import NO_SEVERAL_INPUTS, NO_WEIGHTS
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.input_scaling import double_scaling_warnings
 from roleml.library.frameworks.obstacles import obstacle_to_keras
@@ -45,6 +46,7 @@ class Keras(Framework):
     def recognises(self, trial: Trial) -> bool:
         if not super().recognises(trial):
             return False
+        _refuse_further_fields(trial)
         has_other_way = is_instance_by_name(trial.specimen.example, "torch.nn", "Module")
         return not has_other_way or (not trial.is_raw and obstacle_to_keras(trial) is None)
 
@@ -90,6 +92,16 @@ class Keras(Framework):
 
     def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
         return (), ""
+
+
+def _refuse_further_fields(trial: Trial) -> None:
+    """Raise ValueError if a dataset's items have more than the input and the target of a built model."""
+    inputs = getattr(trial.specimen.example, "inputs", None)
+    if not inputs or trial.options.fit or trial.options.script or trial.data is None or not trial.is_raw:
+        return
+    layout = trial.data.source.datasets.layout
+    if layout.keys == (0, 1, 2) and layout.columns == (0, 1):
+        raise ValueError(NO_WEIGHTS if len(inputs) == 1 else NO_SEVERAL_INPUTS)
 
 
 def _compare_instances(first: Any, second: Any) -> Arguments:

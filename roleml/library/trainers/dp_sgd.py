@@ -24,6 +24,7 @@ from roleml.library.models.torch.entry_kinds import BATCH_NORM
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.updates.gaussian import add_noise
 from roleml.shared.errors import option_error
+from roleml.shared.running_passes import count_batch
 
 #: the advice for each option of `StepOptions`
 _INSTEAD = {
@@ -96,6 +97,7 @@ def train_privately(
         batches = [_poisson_sample(size, steps) for _ in range(count or steps)]
         for chosen in records_in(records, batches):
             check_cancelled()
+            count_batch()
             clipping.zero_grad(set_to_none=True)
             if len(chosen):
                 x, y = map(np.stack, zip(*chosen, strict=True))

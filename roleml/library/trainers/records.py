@@ -19,6 +19,7 @@ from roleml.library.trainers.local_steps import split_steps
 from roleml.library.trainers.local_training import Request
 from roleml.library.updates.accountant import Accountant, required_multiplier
 from roleml.shared.errors import option_error
+from roleml.shared.running_passes import RunningPass
 from roleml.shared.training_time import pace_training
 
 DEFAULT_DELTA = 1e-5
@@ -118,7 +119,7 @@ class RecordTrainer(EpochTrainer):
                 )
                 break
             self.current_epoch += 1
-            with model.adjusted(**hyperparams):
+            with model.adjusted(**hyperparams), RunningPass(self.id.actor_name, "training", lambda: steps):
                 train_privately(model, batches.dataset, steps_per_pass, self.norm, multiplier, steps)
             pace_training(len(batches.dataset) * steps // steps_per_pass, time.perf_counter() - began_s)
             metrics = {"epsilon": self._spent}

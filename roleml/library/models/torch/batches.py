@@ -245,7 +245,8 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
     if y.shape != (*outputs.shape[:1], *outputs.shape[2:]):
         return 0, 0
     counted = y != getattr(criterion, "ignore_index", -100)
-    return int(((outputs.argmax(dim=1) == y) & counted).sum().item()), int(counted.sum().item())
+    predicted = outputs.max(dim=1).indices  # for masks, `argmax` is many times slower
+    return int(((predicted == y) & counted).sum().item()), int(counted.sum().item())
 
 
 def labels_for_loss(criterion: nn.Module, outputs: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
