@@ -32,7 +32,6 @@ BENCHMARKS: dict[str, list[str]] = {
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
-    "disk": [],
     "large_model": [],
     "week": [],
 }

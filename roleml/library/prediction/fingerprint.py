@@ -42,9 +42,10 @@ def _outputs(model: Any, preparation: Preparation, whole: bool) -> list[float]:
         x = mean + x * deviation
     with np.errstate(all="ignore"):
         scores = as_array(model.scores(x.round().astype(np.int64) if whole else x.astype(np.float32)))
-    scores = scores.astype(float).reshape(_SAMPLES, -1)
+    scores = scores.reshape(_SAMPLES, -1)
+    if not schema.classes and scores.shape[1] == len(schema.target_mean):
+        scores = (scores.astype(float) - schema.target_mean) / [each or 1.0 for each in schema.target_std]
+    chosen = scores.ravel()[:: math.ceil(scores.size / _MOST_NUMBERS)].astype(float)
     if schema.classes:
-        scores = np.log(scores.clip(1e-30))
-    elif scores.shape[1] == len(schema.target_mean):
-        scores = (scores - schema.target_mean) / [each or 1.0 for each in schema.target_std]
-    return list(scores.ravel()[:: math.ceil(scores.size / _MOST_NUMBERS)].tolist())
+        chosen = np.log(chosen.clip(1e-30))
+    return list(chosen.tolist())
