@@ -24,6 +24,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "acts_at_server": (("state", "travelling", "check", "next_model"), True),
     "checks_answers": (("check",), True),
     "stacks_as": (("train",), None),
+    "names_its_tensors": (("train",), False),
     "keeps_only_copies": ((), False),
     "trains_as_usual": (("train",), False),
     "applies_lr": (("train",), False),
@@ -76,6 +77,21 @@ def may_be_edited(cls: type) -> bool:
     No declaration can tell: an edited copy of a released file declares all that the original does.
     """
     return not cls.__module__.startswith("roleml.library.")
+
+
+def may_use_device_anywhere(cls: type) -> bool:
+    """Return True if a torch model has its own constructor, or public methods that the library lacks.
+
+    Such code may expect the module on its accelerator, and runs outside the model's turns.
+    """
+    known = {name for base in cls.__mro__ if not may_be_edited(base) for name in vars(base)}
+    known |= {"train", "test", "scores", "compute_gradients", "apply_gradients"}
+    for base in filter(may_be_edited, cls.__mro__):
+        for name, member in vars(base).items():
+            is_new = name == "__init__" or not (name in known or name.startswith("_"))
+            if is_new and inspect.isfunction(member):
+                return True
+    return False
 
 
 def validation_data(role: Role) -> Element[Any] | None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 
 from roleml.shared.accounting.scopes import current_scope
@@ -11,6 +13,23 @@ training_pace: ContextVar[Callable[[float, float], None] | None] = ContextVar(
     "roleml_training_pace", default=None
 )
 """The function behind `pace_training`. A simulation sets it for the handlers of a device with a cost."""
+
+
+@contextmanager
+def pacing_afterwards() -> Iterator[None]:
+    """Postpone the pauses of `pace_training` to the end of a block that holds something which others need."""
+    pace = training_pace.get()
+    if pace is None:
+        yield
+        return
+    began_s = time.perf_counter()
+    trained: list[float] = []
+    token = training_pace.set(lambda samples, _: trained.append(samples))
+    try:
+        yield
+    finally:
+        training_pace.reset(token)
+    pace(sum(trained), time.perf_counter() - began_s)
 
 
 def pace_training(samples: float, spent_s: float = 0.0) -> None:

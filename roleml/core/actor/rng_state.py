@@ -26,6 +26,8 @@ _in_use = threading.RLock()
 #: an entry for each block of `waiting_for_processes`, and the time at which the last one has ended
 _process_waits: list[None] = []
 _process_wait_ended_s = float("-inf")
+#: the `may_idle_s` of each open block of `exclusive` in the thread that has the lock
+_idle_allowances_s: list[float] = []
 #: the registry of `seeded_as`
 _seed_names: dict[str, str] = {}
 _seeded_hold: ContextVar[Hold | None] = ContextVar("roleml_seeded", default=None)
@@ -106,33 +108,42 @@ def seed(text: str) -> None:
 
 
 @contextmanager
-def exclusive() -> Iterator[bool]:
+def exclusive(*, may_idle_s: float = 0.0) -> Iterator[bool]:
     """Run a block that changes the generators. All threads share them, so such blocks run one at a time.
 
     If another block waits instead of computing, perhaps for this one, this block runs anyway. It then gets
     False, and a warning says so. With a virtual clock, others run only while a block waits, so it just gets
     its generators back after each wait.
+
+    Args:
+        may_idle_s: the time for which others wait for this block although the process does not compute.
     """
     if is_clock_virtual():
         with around_waits(_kept):
             yield True
         return
     is_alone = _acquire()
+    if is_alone:
+        _idle_allowances_s.append(may_idle_s)
     try:
         yield is_alone
     finally:
         if is_alone:
+            _idle_allowances_s.pop()
             _in_use.release()
 
 
 def _acquire() -> bool:
     """Wait for the lock of the generators. Warn and return False if its holder has stopped computing."""
     used_s = time.process_time()
+    idle_s = 0.0
     while not _in_use.acquire(timeout=IDLE_S):
         before_s = used_s
         used_s = time.process_time()
         others_compute = _process_waits or time.monotonic() - _process_wait_ended_s < IDLE_S
-        if used_s - before_s < IDLE_SHARE * IDLE_S and not others_compute:
+        is_idle = used_s - before_s < IDLE_SHARE * IDLE_S and not others_compute
+        idle_s = idle_s + IDLE_S if is_idle else 0.0
+        if idle_s > max(_idle_allowances_s, default=0.0):
             warn_once(
                 logger, "this run may not be reproducible: a model waits while it has the random generators"
             )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -11,6 +11,7 @@ from typing import Any, Literal
 from roleml.core.context import RoleInstanceID
 from roleml.library.compat import declared
 from roleml.library.models.entries import Entries
+from roleml.library.models.turns import moving_along
 from roleml.shared.added import Added
 
 Params = Mapping[str, Any]
@@ -37,15 +38,22 @@ class LocalTraining:
         """Return a copy of those parameters that are trained, without statistics and counters."""
         return copy.deepcopy(Entries.of(self.model).trained(self.model.get_params()))
 
-    def train(self, *, prefix: str = "", **hooks: Callable[[Params], Any] | bool) -> None:
+    def train(
+        self,
+        *,
+        prefix: str = "",
+        tensors: Sequence[dict[str, Any]] = (),
+        **hooks: Callable[[Params], Any] | bool,
+    ) -> None:
         """Train the model for the epochs of this round.
 
         Args:
             prefix: added to the names of the metrics, if a client trains a second model.
+            tensors: dicts of tensors that the hooks use. Their values follow the model to its GPU and back.
             hooks: `loss_term` and `correct`, which modify each step: see `HookedModel`. A torch model also
                 accepts `keep_graph=True`, for a term that uses outputs of layers.
         """
-        with self.model.hooked(**hooks) if hooks else nullcontext():
+        with moving_along(self.model, tensors), self.model.hooked(**hooks) if hooks else nullcontext():
             self.metrics.update(self.run_epochs(prefix))
 
 
@@ -81,6 +89,12 @@ class Algorithm:
     """True if this class neither keeps nor returns any part of a client's model, and does not recognise one.
 
     Simulated clients can then share a model without further checks. A subclass does not inherit this promise.
+    """
+
+    names_its_tensors = True
+    """True if `train` passes all tensors that its hooks use to `local.train`, as `tensors`.
+
+    Its other copies of a simulated model then stay on the CPU. Otherwise, all of `train` runs on the GPU.
     """
 
     needs_hooks = False

@@ -18,6 +18,7 @@ class Ditto(Algorithm):
 
     changes_training = trains_as_usual = needs_hooks = True
     keeps_only_copies = True
+    names_its_tensors = True
 
     def __init__(self, lam: float = 0.1) -> None:
         self.lam = lam
@@ -28,7 +29,9 @@ class Ditto(Algorithm):
         update, trained = local.params(), local.model.state_dict()
         try:
             local.model.load_state_dict(self.personal or untrained)
-            local.train(loss_term=lambda weights: near(weights, start, self.lam), prefix="personal_")
+            local.train(
+                loss_term=lambda weights: near(weights, start, self.lam), tensors=[start], prefix="personal_"
+            )
             self.personal = local.model.state_dict()
         finally:
             local.model.load_state_dict(trained)

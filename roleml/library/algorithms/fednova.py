@@ -20,6 +20,7 @@ class FedNova(Algorithm):
 
     changes_training = trains_as_usual = needs_hooks = True
     keeps_only_copies = True
+    names_its_tensors = True
     reports = True
 
     def check(self, answer: Mapping[str, Any], params: Any) -> None:

@@ -16,6 +16,7 @@ class FedProx(Algorithm):
 
     changes_training = trains_as_usual = needs_hooks = True
     keeps_only_copies = True
+    names_its_tensors = True
     stacks_as = "fedprox"  # if you change `train` in a copy of this class, remove this line
 
     def __init__(self, mu: float = 0.01) -> None:
@@ -23,7 +24,7 @@ class FedProx(Algorithm):
 
     def train(self, local: LocalTraining, state: Any) -> tuple[Any, Any]:
         start = local.params()
-        local.train(loss_term=lambda weights: near(weights, start, self.mu))
+        local.train(loss_term=lambda weights: near(weights, start, self.mu), tensors=[start])
         return local.model.get_params(), None
 
 

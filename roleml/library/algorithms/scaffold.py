@@ -30,6 +30,7 @@ class Scaffold(Algorithm):
 
     changes_training = trains_as_usual = needs_hooks = True
     keeps_only_copies = True
+    names_its_tensors = True
     reports = True
 
     #: the weights that the counted clients have in the mean
@@ -125,7 +126,7 @@ class Scaffold(Algorithm):
                     correction[name] = correction[name].to(gradient.device)
                     gradient += correction[name]
 
-        local.train(correct=correct)
+        local.train(correct=correct, tensors=[correction, total])
         latest = {**own, **{name: (value / steps).cpu() for name, value in total.items()}}
         kept = {each: self.own[each] for each in (counted, *list(self.own)[-1:]) if each in self.own}
         self.own = {**kept, (new := uuid4().hex): latest}

@@ -19,6 +19,7 @@ from roleml.library.models.arrays import as_labels, as_metrics
 from roleml.library.models.consensus import Consensus, is_least_squares
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.pipelines import Steps
+from roleml.library.models.turns import fit_turn
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
@@ -262,7 +263,7 @@ class EstimatorModel:
         if self._task == "classification":
             data = ((x, self._labels[y]) for x, y in data)
         if self._fit is not None:
-            with any_classes(self.estimator):
+            with any_classes(self.estimator), fit_turn():
                 result = self._fit(self.estimator, [(self._preprocess(x), y) for x, y in data])
             if not isinstance(result, Mapping):
                 return {}

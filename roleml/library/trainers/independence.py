@@ -22,6 +22,7 @@ from roleml.library.data.loading import Share, records_in
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import as_batch, labels_for_loss
 from roleml.library.models.torch.copies import copy_module
+from roleml.library.models.turns import on_device
 from roleml.library.trainers.dp_sgd import backward, gradients_of_records, refusal, summed_loss
 
 Records = Sequence[tuple[Any, Any]]
@@ -52,7 +53,7 @@ def check_independence(model: SimpleTorchModel, dataset: Any) -> None:
         dataset.check_records()
     if not len(dataset):
         return
-    with rng_state.preserved(), torch.enable_grad():
+    with on_device(model), rng_state.preserved(), torch.enable_grad():
         places = np.linspace(0, len(dataset) - 1, RECORDS).astype(int).tolist()
         trial = _Trial(model)
         (records,) = records_in(dataset, [places])

@@ -33,8 +33,10 @@ from roleml.library.models.bases import PartsWriteable
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.models.turns import on_device
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.trainers.current_client import as_client
+from roleml.library.trainers.device_turns import train_with_algorithm, turn_for_epochs
 from roleml.library.trainers.local_steps import ChosenBatches, DataPosition, split_steps
 from roleml.library.trainers.memory import Memory
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
@@ -172,10 +174,14 @@ class LocalTrainer:
                 self.finish(model)
             return metrics
 
-        local = LocalTraining(self._role.id, model, run)
+        def run_in_turn(prefix: str) -> dict[str, Any]:
+            with turn_for_epochs(model):
+                return run(prefix)
+
+        local = LocalTraining(self._role.id, model, run_in_turn)
         statistics = _fixed_statistics(model) if self.private else nullcontext()
         with statistics, as_client(self._role, data, round_number):
-            returned: object = algorithm.train(local, request.state)
+            returned = train_with_algorithm(algorithm, local, request.state)
         if not isinstance(returned, (tuple, list)) or len(returned) != 2:
             raise TypeError(
                 f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
@@ -253,7 +259,7 @@ class LocalTrainer:
         began_s = time.perf_counter()
         steps, hyperparams = split_steps(hyperparams)
         seeded = seeded_training(self._role, self.epoch, model, data)
-        with seeded, self.batches_of_epoch(model, data, steps, prefix) as batches:
+        with on_device(model), seeded, self.batches_of_epoch(model, data, steps, prefix) as batches:
             is_public = not (self.private or self.updates.summed)
             with shown_pass(self._role.id.actor_name, "training", batches, is_public=is_public):
                 result = model.train(batches, **hyperparams)

@@ -12,6 +12,7 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.library.compat import declared
 from roleml.library.floors import spend
+from roleml.library.models.turns import on_device
 from roleml.library.trainers.dp_sgd import check_model, train_privately
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.independence import check_independence
@@ -119,7 +120,11 @@ class RecordTrainer(EpochTrainer):
                 )
                 break
             self.current_epoch += 1
-            with model.adjusted(**hyperparams), RunningPass(self.id.actor_name, "training", lambda: steps):
+            with (
+                on_device(model),
+                model.adjusted(**hyperparams),
+                RunningPass(self.id.actor_name, "training", lambda: steps),
+            ):
                 train_privately(model, batches.dataset, steps_per_pass, self.norm, multiplier, steps)
             pace_training(len(batches.dataset) * steps // steps_per_pass, time.perf_counter() - began_s)
             metrics = {"epsilon": self._spent}

@@ -24,6 +24,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
+from roleml.library.models.turns import offloading_idle_models
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
@@ -74,6 +75,7 @@ class Host:
         self._idle = IdleModels(experiment.idle_models_mb / experiment.workers)
         self._restore_thread_counts: Callable[[], object] = lambda: None
         self._was_gc_enabled = False
+        self._offloading = contextlib.ExitStack()
         self.processes: dict[str, SimulatedProcess] = {}
         #: set this before :meth:`build`
         self.returned: Returned = lambda actor, role, error: None
@@ -133,6 +135,7 @@ class Host:
         of them again and again takes as long as their deployment.
         """
         avoid_inherited_threads()
+        self._offloading.enter_context(offloading_idle_models())
         self._was_gc_enabled = gc.isenabled()
         gc.disable()
         experiment = self._experiment
@@ -274,6 +277,7 @@ class Host:
         first = next(iter(self._dormant_names.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
             steps.callback(self._restore_process_settings)
+            steps.callback(self._offloading.close)
             steps.callback(self._idle.close)
             steps.callback(self._timeline.stop)
             for name, process in self.processes.items():

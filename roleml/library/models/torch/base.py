@@ -16,18 +16,20 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
-from roleml.library.compat import declared
+from roleml.library.compat import declared, may_use_device_anywhere
 from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.optimizers import BASE_LR, options_for_group
 from roleml.library.models.torch.attributes import Part, deep_copy, parts_in, restore, save
-from roleml.library.models.torch.devices import choose_device, move
+from roleml.library.models.torch.devices import choose_device, is_accelerator, move, using_device
 from roleml.library.models.torch.entry_kinds import module_kinds, origins
 from roleml.library.models.torch.frozen import FrozenRecord, FrozenWeights
 from roleml.library.models.torch.loss_terms import expecting_term
 from roleml.library.models.torch.memory import FreeableModel
 from roleml.library.models.torch.normalisation import fixed_buffers
+from roleml.library.models.torch.residence import Residence, add_turns
 from roleml.library.models.torch.step_hooks import StepHooks
+from roleml.library.models.turns import RESIDENCE, offloads_idle_models
 from roleml.shared.suggestions import nearest
 
 logger = logging.getLogger("roleml.models")
@@ -38,7 +40,7 @@ _SEEDED_BUILD = threading.Lock()
 
 #: attributes that are saved with the module and the optimiser, or belong to the configuration
 _BUILT_IN_ATTRIBUTES = frozenset(
-    {"_module", "_dropped", "optimizer", "device", "copy_on_get_params", "skip_frozen"}
+    {"_module", "_dropped", "optimizer", "device", "copy_on_get_params", "skip_frozen", RESIDENCE}
 )
 _FROZEN_RECORD = "_SimpleTorchModel__frozen_record"
 
@@ -47,6 +49,9 @@ class SimpleTorchModel(FreeableModel, ABC):
     """A module with its optimiser and loss. A subclass creates them in `build_model`.
 
     All further keyword arguments of the constructor are passed to `build_model`.
+
+    In a simulation, a model is on its GPU only during `build_model`, `train`, `test`, `scores` and the methods
+    for gradients, and waits on the CPU in between. The attribute `device` always says where the module is.
     """
 
     params_are_state_dict = True
@@ -56,7 +61,7 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     def __init__(
         self,
-        device: str | None = None,
+        device: str | torch.device | None = None,
         num_threads: int | None = None,
         copy_on_get_params: bool = True,
         seed: int | None = None,
@@ -83,18 +88,36 @@ class SimpleTorchModel(FreeableModel, ABC):
         self.device = choose_device(device)
         self.copy_on_get_params = copy_on_get_params
         self.skip_frozen = skip_frozen
+        with using_device(self.device):
+            self.__build(seed, options)
+            if is_accelerator(self.device):
+                offloads = offloads_idle_models() and not may_use_device_anywhere(type(self))
+                self.__residence = Residence(self.device, offloads)
+                if offloads:
+                    self.__residence.offload(self)
+
+    def __build(self, seed: int | None, options: Mapping[str, Any]) -> None:
+        """Call `build_model`, and move its results to the device."""
         if seed is None:
             self.module, self.optimizer, self.criterion = self.build_model(**options)
         else:
             with _SEEDED_BUILD, torch.random.fork_rng(devices=[]):
                 torch.default_generator.manual_seed(seed)  # a hundred times as fast: no accelerators
                 self.module, self.optimizer, self.criterion = self.build_model(**options)
-        optimizers = [value for value in leaves(vars(self)) if isinstance(value, Optimizer)]
-        move(self.module, self.device, loss=self.criterion, optimizers=optimizers)
+        move(self.module, self.device, loss=self.criterion, optimizers=self._optimizers_to_move())
+
+    def _optimizers_to_move(self) -> list[Optimizer]:
+        """Return the optimisers that follow the module to another device."""
+        return [value for value in leaves(vars(self)) if isinstance(value, Optimizer)]
+
+    def _weights_of_all_clients(self) -> Iterable[torch.Tensor]:
+        """Return the frozen weights that the models of a process share, and that stay on the accelerator."""
+        return ()
 
     def __init_subclass__(cls, **options: Any) -> None:
-        """Give each subclass a constructor signature that lists the options of its `build_model`."""
+        """Give a subclass turns on its accelerator, and a signature with the options of `build_model`."""
         super().__init_subclass__(**options)
+        add_turns(cls)
         # editors and `roleml check` see exactly the options that `build_model` accepts
         cls.__signature__ = _constructor_signature(cls)  # type: ignore[attr-defined]  # for inspect
 
@@ -311,6 +334,9 @@ class SimpleTorchModel(FreeableModel, ABC):
         finally:
             for group, old_values in zip(groups, before, strict=True):
                 group.update(old_values)
+
+
+add_turns(SimpleTorchModel)
 
 
 def warn_of_misspelt(unknown: Iterable[str], known: Iterable[str]) -> None:

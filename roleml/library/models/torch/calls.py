@@ -12,6 +12,7 @@ from torch import nn
 
 from roleml.library.models.fields import LABELS, Inputs, NamedPair, RawBatch
 from roleml.library.models.torch.batches import CLASS_LOSSES, ELEMENTWISE_LOSSES, as_batch, labels_for_loss
+from roleml.library.models.torch.devices import input_to_device
 
 #: the usual names of a parameter that takes all inputs in one dict
 WHOLE_BATCH_NAMES = ("batch", "inputs", "features", "sample", "data")
@@ -64,6 +65,8 @@ class CallSignature(NamedTuple):
 
 def batch_to_device(value: Any, device: torch.device | str) -> Any:
     """Return a batch of any structure with its tensors on a device."""
+    if isinstance(value, torch.Tensor):
+        return input_to_device(value, device)
     if hasattr(value, "to"):
         return value.to(device)
     if isinstance(value, NamedPair):

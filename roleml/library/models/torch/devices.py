@@ -1,14 +1,17 @@
 """The torch device of a model.
 
 Each worker process of a simulation has a number, in the environment variable `ROLEML_WORKER`. So the workers
-share the devices of this machine.
+share the devices of this machine. The runs of a sweep do so too, with `ROLEML_FIRST_WORKER`.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable
+import threading
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cache, reduce
 from typing import Any
 
@@ -17,6 +20,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
+from roleml.library.models.turns import accelerator_turn
 
 logger = logging.getLogger("roleml.models")
 
@@ -24,7 +28,7 @@ logger = logging.getLogger("roleml.models")
 ACCELERATORS = ("cuda", "mps", "xpu")
 
 
-def choose_device(device: str | None) -> torch.device:
+def choose_device(device: str | torch.device | None) -> torch.device:
     """Resolve a model's option `device` to a torch device that this machine has.
 
     `device` is a torch device, or several with commas between them, which workers use in turn. By default,
@@ -34,15 +38,15 @@ def choose_device(device: str | None) -> torch.device:
     If this machine lacks the accelerator, the model is trained on the CPU, and the result of the run has a
     warning. If it has fewer GPUs, the model uses one of them.
     """
-    worker = int(os.environ.get("ROLEML_WORKER", "0"))
-    names = (device or os.environ.get("ROLEML_DEVICE") or "cpu").lower().split(",")
+    worker = int(os.environ.get("ROLEML_FIRST_WORKER", "0")) + int(os.environ.get("ROLEML_WORKER", "0"))
+    names = str(device or os.environ.get("ROLEML_DEVICE") or "cpu").lower().split(",")
     name = names[worker % len(names)].strip()
     if name == "auto":
         chosen = torch.device(_accelerator() or "cpu")
         _log_auto_device(chosen.type)
     else:
-        chosen = torch.device(name)
-    if chosen.type not in ACCELERATORS:
+        chosen = _parse_device(name)
+    if not _is_countable(chosen.type):
         return chosen
     if not _is_available(chosen.type):
         warn_once(
@@ -73,13 +77,85 @@ def count_accelerators(devices: str) -> int:
         device_type, _, index = name.strip().partition(":")
         if device_type == "auto":
             device_type = _accelerator() or "cpu"
-        if device_type in ACCELERATORS and _is_available(device_type):
+        if _is_countable(device_type) and _is_available(device_type):
             count = torch.accelerator.device_count()
             if index.isdecimal():
                 used.add(int(index) % count)
             else:
                 used.update(range(count))
     return len(used)
+
+
+def _parse_device(name: str) -> torch.device:
+    """Return the torch device of a name. Raises ValueError if torch knows none."""
+    try:
+        return torch.device(name)
+    except RuntimeError as error:
+        raise ValueError(f"{name!r} is not a torch device, such as cuda, cuda:0 or auto") from error
+
+
+def _is_countable(device_type: str) -> bool:
+    """Return True if torch can tell how many devices of a type this machine has."""
+    if device_type in ("cpu", "meta"):
+        return False
+    return device_type in ACCELERATORS or device_type == _accelerator()
+
+
+def is_accelerator(device: torch.device) -> bool:
+    """Return True for a device with its own memory, such as a GPU."""
+    return device.type not in ("cpu", "meta")
+
+
+@contextmanager
+def using_device(device: torch.device) -> Iterator[None]:
+    """Wait for a turn on an accelerator, and make it the current one, which `.cuda()` means, in the context.
+
+    Each thread has its own current device, so a worker cannot set it once. For the CPU, do nothing.
+    """
+    with ExitStack() as undo:
+        if is_accelerator(device):
+            undo.enter_context(accelerator_turn())
+            backend: Any = getattr(torch, device.type, None)
+            if device.index is not None and hasattr(backend, "set_device"):
+                if (
+                    threading.current_thread() is threading.main_thread()
+                    and "ROLEML_WORKER" not in os.environ
+                ):
+                    # only the user's thread: selecting a GPU makes CUDA take memory on it
+                    undo.callback(backend.set_device, backend.current_device())
+                backend.set_device(device.index)
+        yield
+
+
+def moved_to(value: Any, device: torch.device | str) -> Any:
+    """Return nested dicts, lists and tuples with their tensors on a device. Other values stay as they are."""
+    if isinstance(value, torch.Tensor):
+        return value.to(device)
+    if type(value) in (dict, OrderedDict):
+        return type(value)({key: moved_to(item, device) for key, item in value.items()})
+    if type(value) in (list, tuple):
+        return type(value)(moved_to(item, device) for item in value)
+    return value
+
+
+def input_to_device(tensor: torch.Tensor, device: torch.device | str) -> torch.Tensor:
+    """Return a tensor of a batch on a device. Float64 becomes float32 if the device lacks it, as MPS does."""
+    if tensor.dtype == torch.float64 and not _has_float64(device):
+        tensor = tensor.float()
+    # a loader may fill its pinned memory again before the copy has begun; other memory is read at once
+    if str(device).startswith("cuda") and not tensor.is_pinned():
+        return tensor.to(device, non_blocking=True)
+    return tensor.to(device)
+
+
+@cache
+def _has_float64(device: torch.device | str) -> bool:
+    """Try whether a device can hold a tensor of float64."""
+    try:
+        torch.empty(1, dtype=torch.float64, device=device)
+    except TypeError:
+        return False
+    return True
 
 
 @cache
@@ -122,7 +198,7 @@ def move(
         for named in (owner.named_parameters, owner.named_buffers)
         for name, tensor in named(remove_duplicate=False)
     ]
-    if all(tensor.device == device for _, _, tensor in before):
+    if all(device in (tensor.device, torch.device(tensor.device.type)) for _, _, tensor in before):
         return
     for owner in modules:
         owner.to(device)
@@ -149,12 +225,7 @@ def check_devices(devices: str) -> None:
     for name in devices.lower().split(","):
         if name.strip() == "auto":
             continue
-        try:
-            device = torch.device(name.strip())
-        except RuntimeError as error:
-            raise ValueError(
-                f"{name.strip()!r} is not a torch device, such as cuda, cuda:0 or auto"
-            ) from error
+        device = _parse_device(name.strip())
         if device.type != "cuda":
             continue
         if torch.cuda.is_available():

@@ -12,6 +12,8 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from roleml.library.models.torch.devices import using_device
+
 #: the number of bytes that `checksum` adds up to one number
 _BLOCK_BYTES = 4096
 
@@ -140,7 +142,10 @@ class FrozenWeights:
             for layer in self._module.modules()
             if isinstance(layer, nn.Embedding | nn.EmbeddingBag) and layer.max_norm is not None
         }
-        return {name: 0 if id(weight) in shortened else checksum(weight) for name, weight in weights.items()}
+        with using_device(next(iter(weights.values())).device):
+            return {
+                name: 0 if id(weight) in shortened else checksum(weight) for name, weight in weights.items()
+            }
 
     def state_dict(self, optimizer: Optimizer) -> dict[str, Any]:
         """Return for a checkpoint which parameters were frozen, unfrozen or changed; `{}` if none were."""

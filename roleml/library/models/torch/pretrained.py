@@ -27,6 +27,7 @@ from roleml.library.models.torch.adapters import add_missing_layers, save_statis
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import MeanLoss
 from roleml.library.models.torch.copies import copy_module
+from roleml.library.models.torch.devices import input_to_device, move
 from roleml.library.models.torch.step_options import StepOptions
 from roleml.library.models.torch.tokens import Tokens
 from roleml.library.models.torch.training_steps import TrainingSteps
@@ -111,6 +112,7 @@ class PretrainedModel(SimpleTorchModel):
         with _loading, torch.random.fork_rng(devices=[]), _silence_transformers():
             torch.default_generator.manual_seed(0)  # the same for the first model as for later ones
             self._base = _bases[key] = _bases.get(key) or load(name, module, task, outputs, dtype)
+        move(self._base.module, self.device)
         if images:
             self._max_tokens = 0
         else:
@@ -249,6 +251,10 @@ class PretrainedModel(SimpleTorchModel):
         """Return the gradient scaler, if there is one. A checkpoint needs no other attributes."""
         return self.__step_options.saved_parts()
 
+    def _weights_of_all_clients(self) -> Iterable[torch.Tensor]:
+        """Return the weights of the pretrained model."""
+        return list(self._base.module.parameters())
+
     def _tensors_by_name(self) -> dict[str, torch.Tensor]:
         """Return the module's tensors by name, without the frozen base weights that all clients share."""
         # an idle model must not free the shared weights
@@ -264,7 +270,7 @@ class PretrainedModel(SimpleTorchModel):
         """Resize and normalise a batch of images with values from 0 to 1, as the pretrained model expects."""
         processor = self._base.tokenizer
         model = self._base.module
-        pixels = torch.as_tensor(images, device=self.device).float()
+        pixels = input_to_device(torch.as_tensor(images), self.device).float()
         channels = getattr(model.config, "num_channels", 3)
         if pixels.shape[1] not in (1, channels):
             raise ValueError(
@@ -291,7 +297,7 @@ class PretrainedModel(SimpleTorchModel):
             check_cancelled()
             tokens = self._inputs(samples)
             outputs = self.module(**tokens).logits.float()
-            labels = torch.as_tensor(y, device=self.device)
+            labels = input_to_device(torch.as_tensor(y), self.device)
             if self._task == "text":
                 is_token = tokens["attention_mask"][:, 1:].bool()
                 outputs = outputs[:, :-1][is_token]

@@ -21,6 +21,7 @@ from roleml.library.compat import declared
 from roleml.library.models.own_code import OwnCode
 from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.devices import using_device
 from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
 from roleml.shared.referents import contents_of, referents_of
 
@@ -286,5 +287,8 @@ def _has_default_loading(layer: nn.Module) -> bool:
 
 def _checksum(tensor: torch.Tensor) -> tuple[Any, ...]:
     """Return a tensor's shape, its dtype, and the CRC-32 of its bytes."""
-    content = tensor.detach().cpu().contiguous().reshape(-1).view(torch.uint8).numpy()
+    if not tensor.is_cpu:
+        with using_device(tensor.device):
+            tensor = tensor.detach().cpu()
+    content = tensor.detach().contiguous().reshape(-1).view(torch.uint8).numpy()
     return tuple(tensor.shape), str(tensor.dtype), zlib.crc32(content.data)

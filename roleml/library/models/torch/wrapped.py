@@ -34,7 +34,7 @@ from roleml.library.models.torch.calls import (
 )
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.copies import copy_error, copy_module
-from roleml.library.models.torch.devices import move
+from roleml.library.models.torch.devices import input_to_device, move
 from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.losses import (
     LOSSES,
@@ -47,6 +47,7 @@ from roleml.library.models.torch.test import rows_of, scores_of_outputs, xy_metr
 from roleml.library.models.torch.train import default_xy_train
 from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.trial import TrialSettings, convert_inputs, probe_module, try_forward
+from roleml.library.models.turns import fit_turn
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -274,8 +275,9 @@ class ModuleModel(SimpleTorchXYModel):
         fit_options = {}
         if "optimizer" in inspect.signature(self._fit).parameters:
             fit_options["optimizer"] = self.optimizer
-        with self.adjusted(**options):
+        with fit_turn(), self.adjusted(**options):
             result = self._fit(self.module.train(), TensorBatches(data, self.device), **fit_options)
+            move(self.module, self.device, optimizers=[self.optimizer])  # `fit` may have chosen its own
         if not isinstance(result, Mapping):
             result = {"loss": result}
         metrics = {}
@@ -502,7 +504,7 @@ class TensorBatches:
         is_text = getattr(array.dtype, "kind", None) in ("O", "U")
         if is_text:
             return array.tolist()
-        return torch.as_tensor(array, device=self._device)
+        return input_to_device(torch.as_tensor(array), self._device)
 
 
 class Rescaled(nn.Module):

@@ -1,0 +1,78 @@
+"""Turns on an accelerator, for code that works with any kind of model, and does not import torch.
+
+Within a process, one thread at a time computes on an accelerator. So only one client needs memory for its
+activations, and Apple's MPS never gets two threads, which can end the process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
+
+from roleml.core.actor import rng_state
+
+#: A process looks idle while it waits for an accelerator. So a turn counts as stuck only after this time.
+STUCK_S = 600.0
+#: The attribute in which a torch model on an accelerator has its `Residence`.
+RESIDENCE = "_SimpleTorchModel__residence"
+
+#: the registry of `offloading_idle_models`, with an item for each open context
+_offloading: list[None] = []
+
+
+def accelerator_turn() -> AbstractContextManager[object]:
+    """Return a context in which no other thread of this process has a turn. Turns may be nested.
+
+    This is the lock of the random generators. Models need both in either order, so two locks could deadlock.
+    """
+    return rng_state.exclusive(may_idle_s=STUCK_S)
+
+
+def fit_turn() -> AbstractContextManager[object]:
+    """Return a context for a call of the user's `fit`, in which no other thread of this process calls one.
+
+    The function may use global objects, such as a `GradScaler`. A call that only waits, perhaps for another
+    client, holds up the others for a few seconds at most: see `rng_state.exclusive`.
+    """
+    return rng_state.exclusive()
+
+
+def on_device(model: object) -> AbstractContextManager[object]:
+    """Return a context in which a torch model is on its accelerator, and has it to itself.
+
+    Methods such as `train` and `scores` enter it themselves. Around several such calls, it saves moving the
+    model for each one. For a model on the CPU, or of another framework, it does nothing.
+    """
+    if not has_accelerator(model):
+        return nullcontext()
+    turn: AbstractContextManager[None] = vars(model)[RESIDENCE].turn(model)
+    return turn
+
+
+def has_accelerator(model: object) -> bool:
+    """Return True for a torch model that computes on an accelerator."""
+    return RESIDENCE in getattr(model, "__dict__", ())
+
+
+def moving_along(model: object, tensors: Iterable[dict[str, Any]]) -> AbstractContextManager[object]:
+    """Return a context in which the values of these dicts follow a model to its accelerator and back."""
+    if not has_accelerator(model):
+        return nullcontext()
+    carrying: AbstractContextManager[None] = vars(model)[RESIDENCE].carrying(model, tensors)
+    return carrying
+
+
+@contextmanager
+def offloading_idle_models() -> Iterator[None]:
+    """Let the torch models that this process builds in the context wait on the CPU between their turns."""
+    _offloading.append(None)
+    try:
+        yield
+    finally:
+        _offloading.pop()
+
+
+def offloads_idle_models() -> bool:
+    """Return True within `offloading_idle_models`, in any thread."""
+    return bool(_offloading)
