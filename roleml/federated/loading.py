@@ -27,6 +27,7 @@ def load(
     model: Any = None,
     *,
     model_args: Mapping[str, Any] | None = None,
+    device: object = None,
     **options: Any,
 ) -> Predictor:
     """Return the model of a run, which prepares new samples as the training did.
@@ -39,6 +40,7 @@ def load(
         model: your own model, as you passed it to `train`. It is not needed for `mlp`, trees, a single
             estimator of scikit-learn, or a pretrained model by name.
         model_args: those arguments of the model that are Python objects. The others are saved.
+        device: the device that predicts, such as "cuda" or a `torch.device`. By default, that of `model`.
         options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
             differ.
 
@@ -53,7 +55,7 @@ def load(
     may_name_user_code = isinstance(model, str) or "transforms" in options
     import_folders = [Path.cwd()] if may_name_user_code else []
     with importing_from(import_folders):
-        return predictor_of(folder, description, model, model_args, **options)
+        return predictor_of(folder, description, model, model_args, device=device, **options)
 
 
 def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from contextlib import nullcontext
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.library.models.turns import offloading_idle_models
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -18,10 +20,13 @@ def build_model(element: Mapping[str, Any]) -> Any:
     """Construct a model from its configuration, and leave the global random generators as they were.
 
     `element` has the key `class` or `constructor`, and optionally `constructor_args`.
+    A torch model waits on the CPU while it does not compute: see `keep_on_device`.
     """
     constructor = as_definition(element.get("class") or element["constructor"])
     arguments = element.get("constructor_args") or {}
-    with rng_state.seeded("model"):
+    # a trial with a sample may have the user's own module instead of a copy, which must stay on its GPU
+    offloading = nullcontext() if "sample" in arguments else offloading_idle_models()
+    with rng_state.seeded("model"), offloading:
         if _constructor_options(element).get("objects"):
             arguments = with_objects(arguments)
         return constructor(**arguments)

@@ -6,6 +6,7 @@ activations, and Apple's MPS never gets two threads, which can end the process.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
@@ -17,8 +18,16 @@ STUCK_S = 600.0
 #: The attribute in which a torch model on an accelerator has its `Residence`.
 RESIDENCE = "_SimpleTorchModel__residence"
 
+#: In this environment variable, a sweep tells a run from which number its workers count to choose their GPUs.
+FIRST_WORKER_VARIABLE = "ROLEML_FIRST_WORKER"
+
 #: the registry of `offloading_idle_models`, with an item for each open context
 _offloading: list[None] = []
+
+
+def worker_number() -> int:
+    """Return the place of this process, from 0, among those that share the accelerators of this machine."""
+    return int(os.environ.get(FIRST_WORKER_VARIABLE, "0")) + int(os.environ.get("ROLEML_WORKER", "0"))
 
 
 def accelerator_turn() -> AbstractContextManager[object]:
@@ -48,6 +57,13 @@ def on_device(model: object) -> AbstractContextManager[object]:
         return nullcontext()
     turn: AbstractContextManager[None] = vars(model)[RESIDENCE].turn(model)
     return turn
+
+
+def keep_on_device(model: object) -> None:
+    """Move a torch model to its accelerator for good, as for a user's predictions."""
+    if has_accelerator(model):
+        with on_device(model):
+            vars(model)[RESIDENCE].offloads = False
 
 
 def has_accelerator(model: object) -> bool:

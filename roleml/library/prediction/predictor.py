@@ -20,6 +20,7 @@ from roleml.library.data.sources import Array
 from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
+from roleml.library.models.turns import keep_on_device
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
@@ -44,6 +45,7 @@ class Predictor:
     ) -> None:
         self._keeps_shares = keeps_shares
         self._model, self.preparation, self._partial = model, preparation, partial
+        keep_on_device(model)
 
     @cached_property
     def model(self) -> Any:

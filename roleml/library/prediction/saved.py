@@ -6,6 +6,7 @@ and of scikit-learn's linear models and perceptrons. The caller has to pass all 
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from collections.abc import Mapping
@@ -20,12 +21,15 @@ from roleml.library.data.preparation import Preparation
 from roleml.library.data.schema import Schema
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice, framework_of
+from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.elements import build_model
 from roleml.library.models.files import load_params, model_file
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.trees.forest import Forest
 from roleml.shared.collections.nested import value_at
+from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, as_plain
 from roleml.shared.suggestions import did_you_mean
 
@@ -127,6 +131,8 @@ def predictor_of(
     description: Mapping[str, Any],
     model: Any = None,
     model_args: Mapping[str, Any] | None = None,
+    *,
+    device: object = None,
     **options: Any,
 ) -> Predictor:
     """Make the model of a `predictor_description`, with the weights in a folder.
@@ -143,11 +149,19 @@ def predictor_of(
         raise MissingCodeError("model", needed)
     saved = stored_data_options(description["options"])
     if description["model"]["class"] == "trees":
+        if device is not None:
+            raise _needless_device_error()
         return Predictor(forest_in(folder / MODEL_FILE, saved | options, description.get("styles")), None)
     if "transforms" not in options:
         refuse_own_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
-    found = build_model(model_element(description["model"], model, model_args or {}))
+    element = model_element(description["model"], model, model_args or {})
+    device = device or device_of_module(model)
+    if device is not None:
+        if "device" not in inspect.signature(as_definition(element["class"])).parameters:
+            raise _needless_device_error()
+        element["constructor_args"]["device"] = str(device)
+    found = build_model(element)
     framework = framework_of(description["model"]["class"])
     # before the weights are loaded, since the run may have changed some of the frozen ones
     has_other_frozen = framework.has_other_frozen_weights(description["model"], model, found)
@@ -162,6 +176,10 @@ def predictor_of(
         )
     keeps_shares = bool(description.get("keeps_shares"))  # runs of earlier releases predict as they did
     return Predictor(found, preparation, partial=bool(description.get("partial")), keeps_shares=keeps_shares)
+
+
+def _needless_device_error() -> Exception:
+    return option_error("device", "has no effect on this model, which is not of torch or Keras; remove it")
 
 
 def forest_in(file: Path, options: Mapping[str, Any], styles: Mapping[str, Any] | None = None) -> Forest:

@@ -23,6 +23,7 @@ from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
 from roleml.library.data.counting import count_samples
+from roleml.library.models.turns import on_device
 from roleml.library.trainers.local_training import Request
 from roleml.shared.accounting.scopes import current_scope
 from roleml.simulation.groups.roster import ClientRecord, Roster
@@ -186,7 +187,7 @@ class StackTrainer:
             warn_not_stacked(f"their model, a {type(model).__qualname__}, trains in its own way")
             return None
         workload.role.local_training().load(model, request.update, request.caller)
-        with model.fixed_statistics() if workload.role.private else nullcontext():
+        with on_device(model), model.fixed_statistics() if workload.role.private else nullcontext():
             return self._stacker.start(model)
 
     def _proximal_mu(self, algorithm: dict[str, Any]) -> float | None:

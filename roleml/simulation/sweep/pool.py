@@ -9,6 +9,7 @@ import time
 from collections.abc import Generator, Sequence
 from pathlib import Path
 
+from roleml.library.models.turns import FIRST_WORKER_VARIABLE
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
@@ -16,7 +17,7 @@ from roleml.shared.launchers import descendants, end_processes
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd
-from roleml.simulation.worker_processes.auto import RUNS_AT_ONCE_VARIABLE
+from roleml.simulation.worker_processes.auto import RUNS_AT_ONCE_VARIABLE, count_gpus
 
 __all__ = ["LOG", "carried_out", "cores", "jobs_for", "reason"]
 
@@ -37,9 +38,19 @@ _NO_RESULT = (
 
 
 def jobs_for(runs: Sequence[PlannedRun], jobs: int | None) -> int:
-    """Return the number of runs at a time: `jobs`, or as many as have a core for each worker."""
-    at_once = cores() // max((each.workers for each in runs), default=1)
+    """Return the number of runs at a time: `jobs`, or as many as have a core and a GPU for each worker."""
+    at_once = min(cores(), _gpus_of(runs) or cores()) // _most_workers(runs)
     return min(jobs or max(at_once, 1), max(len(runs), 1))
+
+
+def _most_workers(runs: Sequence[PlannedRun]) -> int:
+    return max((run.workers for run in runs), default=1)
+
+
+def _gpus_of(runs: Sequence[PlannedRun]) -> int:
+    """Return the number of GPUs that each run on GPUs may choose from, or 0 if all runs use the CPU."""
+    counts = {count_gpus(run.config) for run in runs}
+    return min(counts - {0}, default=0)
 
 
 def carried_out(
@@ -60,6 +71,9 @@ def carried_out(
     verdicts: dict[Child, str] = {}
     #: the processes below each launcher that was told to stop; a shell script would leave them running
     launched: dict[Child, set[int]] = {}
+    gpus_per_run = 1 if launcher else max(_most_workers(runs), _gpus_of(runs) // jobs)
+    #: the place of each run among the `jobs`, which decides its GPUs
+    places: dict[Child, int] = {}
     try:
         while waiting or running:
             ready = (each for each in waiting if not (early and early.waits(each, [*running.values()])))
@@ -69,8 +83,11 @@ def carried_out(
                 if early and early.skips(run):
                     yield run, 0
                 else:
+                    place = min(set(range(jobs)) - {places[child] for child in running})
                     with signals.postponed():
-                        running[_start_run(children, run, launcher, jobs)] = run
+                        child = _start_run(children, run, launcher, jobs, place * gpus_per_run)
+                        running[child] = run
+                    places[child] = place
                 continue
             children.wait_for(lambda: any(each.exit_code is not None for each in running), JUDGE_S)
             for child, run in list(running.items()):
@@ -146,7 +163,9 @@ def _wait_for_result(run: PlannedRun) -> bool:
     return True
 
 
-def _start_run(children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int) -> Child:
+def _start_run(
+    children: Children, run: PlannedRun, launcher: Sequence[str], jobs: int, first_gpu: int
+) -> Child:
     """Create the folder of a run, and start `roleml simulate` for it, as one of `jobs` runs at a time."""
     run.prepare()
     folder = run.folder
@@ -156,6 +175,7 @@ def _start_run(children: Children, run: PlannedRun, launcher: Sequence[str], job
         folder = folder.absolute()  # a job may start in another folder
     else:
         environment[RUNS_AT_ONCE_VARIABLE] = str(jobs)
+        environment[FIRST_WORKER_VARIABLE] = str(first_gpu)
     return children.run(
         run.folder.name,
         [*launcher, sys.executable, "-m", "roleml", "simulate", str(folder / CONFIG), "-o", str(folder)],

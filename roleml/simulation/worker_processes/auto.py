@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import importlib.util
 import os
+from collections.abc import Mapping
+from typing import Any
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.options import FEDERATED
@@ -39,7 +41,7 @@ def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
     reason = ""
     if count == 1:
         reason = "a second one would lack a core, memory, a GPU, or a client that it can host"
-    elif cores() < MANY_CORES and not _gpu_count(experiment):
+    elif cores() < MANY_CORES and not count_gpus(experiment.config):
         obstacle = prepare_for_fork()
         if obstacle is not None:
             count = 1
@@ -58,18 +60,29 @@ def useful_workers(experiment: Experiment) -> int:
         _cohort_size(experiment) - experiment.remote_workers,
         memory.available_bytes() / runs / worker_bytes,
     ]
-    gpus = _gpu_count(experiment)
+    gpus = count_gpus(experiment.config)
     if gpus:
-        limits.append(gpus)
+        limits.append(gpus // runs)
     return max(1, int(min(limits)))
 
 
 def would_workers_pay(experiment: Experiment, seconds: float, processor_s: float) -> bool:
     """Return True if a long run without workers has used at most half of the cores that workers could use."""
-    has_workers = experiment.has_auto_workers or experiment.workers + experiment.remote_workers > 1
-    if has_workers or seconds < LONG_RUN_S or cores() < MANY_CORES:
+    if _has_workers(experiment) or seconds < LONG_RUN_S or cores() < MANY_CORES:
         return False
     return LEAST_BUSY_CORES <= processor_s / seconds <= useful_workers(experiment) / 2
+
+
+def would_workers_speed_up_fit(experiment: Experiment, seconds: float, processor_s: float) -> bool:
+    """Return True if a long run without workers, whose calls of `fit` take turns, has left cores idle."""
+    if _has_workers(experiment) or seconds < LONG_RUN_S:
+        return False
+    workers = useful_workers(experiment)
+    return workers > 1 and processor_s / seconds <= 2 / 3 * workers
+
+
+def _has_workers(experiment: Experiment) -> bool:
+    return experiment.has_auto_workers or experiment.workers + experiment.remote_workers > 1
 
 
 def _cohort_size(experiment: Experiment) -> int:
@@ -86,9 +99,9 @@ def _cohort_size(experiment: Experiment) -> int:
     return clients
 
 
-def _gpu_count(experiment: Experiment) -> int:
+def count_gpus(config: Mapping[str, Any]) -> int:
     """Return the number of GPUs over which workers would spread the models, or 0 if these use the CPU."""
-    values = [setting.value for setting in settings(experiment.config) if setting.path[-1] == "device"]
+    values = [setting.value for setting in settings(config) if setting.path[-1] == "device"]
     devices = {value for value in values if isinstance(value, str)}
     if not devices:
         devices = {os.environ.get("ROLEML_DEVICE") or "cpu"}

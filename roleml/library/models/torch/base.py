@@ -50,8 +50,8 @@ class SimpleTorchModel(FreeableModel, ABC):
 
     All further keyword arguments of the constructor are passed to `build_model`.
 
-    In a simulation, a model is on its GPU only during `build_model`, `train`, `test`, `scores` and the methods
-    for gradients, and waits on the CPU in between. The attribute `device` always says where the module is.
+    In a simulation, a model is on its GPU only during `build_model`, `train`, `test`, `scores` and the
+    methods for gradients, and waits on the CPU in between. The attribute `device` says where the module is.
     """
 
     params_are_state_dict = True

@@ -20,7 +20,7 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
-from roleml.library.models.turns import accelerator_turn
+from roleml.library.models.turns import accelerator_turn, worker_number
 
 logger = logging.getLogger("roleml.models")
 
@@ -38,7 +38,7 @@ def choose_device(device: str | torch.device | None) -> torch.device:
     If this machine lacks the accelerator, the model is trained on the CPU, and the result of the run has a
     warning. If it has fewer GPUs, the model uses one of them.
     """
-    worker = int(os.environ.get("ROLEML_FIRST_WORKER", "0")) + int(os.environ.get("ROLEML_WORKER", "0"))
+    worker = worker_number()
     names = str(device or os.environ.get("ROLEML_DEVICE") or "cpu").lower().split(",")
     name = names[worker % len(names)].strip()
     if name == "auto":
@@ -162,6 +162,13 @@ def _has_float64(device: torch.device | str) -> bool:
 def _log_auto_device(device_type: str) -> None:
     """Log once which type of device, such as `cuda`, the setting `auto` has chosen."""
     logger.info("models with the device 'auto' use %s", device_type)
+
+
+def present_accelerator() -> str | None:
+    """Return the type of this machine's accelerator, without starting CUDA, which would rule out forks."""
+    if torch.cuda.device_count():
+        return "cuda"
+    return _accelerator()
 
 
 def _accelerator() -> str | None:

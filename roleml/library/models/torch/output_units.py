@@ -13,6 +13,7 @@ from torch import nn
 
 from roleml.library.models.torch.trial import FAILURES, eager_mode
 from roleml.library.models.torch.wrapped import ModuleModel
+from roleml.library.models.turns import on_device
 
 #: the layers whose results are a module's raw predictions
 _LAYERS = (
@@ -42,7 +43,7 @@ def measure_output_unit(model: ModuleModel, batches: Sequence[Any]) -> OutputUni
     its layers return constants. Return None if it fails then. The module is the same afterwards.
     """
     try:
-        with _without_loose_weights(model.module):
+        with on_device(model), _without_loose_weights(model.module):
             offsets, called = _outputs_with_constant_layers(model, batches)
             factor = _measure_factor(model, batches[0], offsets[: len(batches[0])], called)
     except FAILURES:

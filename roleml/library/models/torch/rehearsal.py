@@ -24,6 +24,7 @@ from roleml.library.models.torch.calls import call_loss, call_module, is_builtin
 from roleml.library.models.torch.copies import copy_error, copy_module, first_difference
 from roleml.library.models.torch.frozen import checksum
 from roleml.library.models.torch.trial import FAILURES, eager_mode
+from roleml.library.models.turns import on_device
 
 
 def require_equal_copy(module: nn.Module, copied: nn.Module) -> None:
@@ -50,7 +51,7 @@ def require_independent_copy(model: SimpleTorchModel, original: nn.Module, batch
     """
     module = model.module.train()
     try:
-        with _dry_run():
+        with on_device(model), _dry_run():
             x = unpack_batch(batch, module, nn.Identity(), model.device)[0]
             with _OriginalWatch(original):
                 outputs = call_module(module, x, model.device)
@@ -74,7 +75,7 @@ def changing_frozen_weights(model: SimpleTorchModel, batch: Any) -> list[str]:
     if isinstance(model.criterion, nn.Module):  # the user's loss may have a state
         model.criterion = copy_module(model.criterion)
     trainable: Any = model
-    with frozen.watching(), _dry_run():
+    with on_device(model), frozen.watching(), _dry_run():
         trainable.train([batch, batch])  # an average of the weights follows them one step later
     return sorted(frozen.record.changing)
 
@@ -112,10 +113,12 @@ def untrained_loss_weights(
         trainable = {name: weight for name, weight in loss.named_parameters() if weight.requires_grad}
     used = list(trainable.values())  # if the loss fails
     if batch is not None:
-        with _dry_run():
+        with on_device(model), _dry_run():
             x, targets, _ = unpack_batch(batch, model.module, loss, model.device)
             outputs = call_module(model.module.eval(), x, model.device)
             used = list(_parameters_behind(call_loss(loss, outputs, targets, classes_last=classes_last)))
+            in_module = set(model.module.parameters())  # other objects on devices such as XLA
+            used = [weight for weight in used if weight not in in_module]
     used_ids = set(map(id, used))
     in_modules = set(map(id, [*model.module.parameters(), *originals.values()]))
     names = {id(weight): name for name, weight in trainable.items()}

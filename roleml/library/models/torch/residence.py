@@ -41,7 +41,7 @@ class Residence:
         self._open_turns = 0
         self._has_left_nothing = False
         self._carried: list[dict[str, Any]] = []
-        #: For devices such as XLA, to which a tensor cannot move in place: each one's object on the other side.
+        #: each tensor's object on the other side, for devices such as XLA, where none can move in place
         self._twins: dict[torch.Tensor, torch.Tensor | None] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
