@@ -32,7 +32,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit test combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit test test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -55,6 +55,10 @@ test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
 $(VENV)/.compiled: $(VENV)/.dev
 	@$(BIN)/python -m pytest --collect-only >/dev/null 2>&1; touch $@
+
+test-gpu: $(VENV)/.dev ## run the checks of the imitated GPU on this machine's CUDA or MPS device
+	ROLEML_TEST_GPU=1 $(BIN)/python -m pytest -p tests.accelerator.target -W default \
+	  $(filter-out %/imitation_checks.py,$(wildcard tests/accelerator/*checks.py)) $(ARGS)
 
 combinations: $(VENV)/.dev ## train with every pair of algorithm, merger, optimiser and updates (a quarter of an hour)
 	ROLEML_ALL_COMBINATIONS=1 $(BIN)/python -m pytest --numprocesses 2 tests/combinations tests/accelerator $(ARGS)

@@ -19,6 +19,7 @@ from roleml.federated.keyword_arguments import FilePath, StatisticsKeywords, Tra
 from roleml.federated.overview import Overview
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.trees_and_statistics import overview_of
+from roleml.library.models.elements import is_instance_by_name
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
@@ -285,6 +286,8 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
             continue
         if name in _DATA_OPTIONS and not _is_path_or_fraction(value):
             section[name] = as_named(value)
+        elif name == "device" and is_instance_by_name(value, "torch", "device"):
+            section[name] = str(value)
         else:
             section[name] = as_plain(value)
     run_name = STUDY.name if form is STUDY else _default_run_name(section)

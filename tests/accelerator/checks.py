@@ -1,10 +1,9 @@
-"""Runs on the imitated accelerator, compared with the CPU. `test_accelerator.py` starts this file."""
+"""Runs on an accelerator, compared with the CPU. `test_accelerator.py` and `make test-gpu` start this file."""
 
 from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +17,12 @@ from roleml import federated
 from roleml.core.actor import rng_state
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.models.torch.classification import SimpleTorchXYModel
+from roleml.library.models.turns import on_device
 from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.shared.executors import waiting
 from roleml.simulation import Experiment, run
-from tests.accelerator import device
+from tests.accelerator.target import IS_REAL, NAME, TOLERANCE
 from tests.actors import DEADLINE_S, wait_until
 from tests.combinations import choices
 from tests.combinations.network import CLIENTS
@@ -59,14 +59,6 @@ def with_each_value(runs: list[dict[str, str]]) -> list[dict[str, str]]:
 ALL = bool(os.environ.get("ROLEML_ALL_COMBINATIONS"))
 PAIRS = covering(OPTIONS, is_refused)
 RUNS = PAIRS if ALL else with_each_value(PAIRS)
-
-
-@pytest.fixture(autouse=True)
-def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.chdir(tmp_path)
-    before = rng_state.capture()
-    yield
-    rng_state.restore(before)
 
 
 def delay_one_client(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
@@ -114,6 +106,8 @@ def weights_after(options: Run, where: str) -> dict[str, torch.Tensor]:
     def record(self: FLCoordinator, this: Any) -> None:
         assert not this.failed
         found.append(self.model().get_params())
+        with on_device(self.model()):
+            assert {each.device.type for each in self.model().get_params().values()} == {where}
         test(self, this)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -122,7 +116,7 @@ def weights_after(options: Run, where: str) -> dict[str, torch.Tensor]:
         run(Experiment.load("config.yaml").quieter())
     assert released is None or released.is_set()
     first, last = found
-    assert {each.device.type for each in last.values()} == {where}
+    assert {each.device.type for each in last.values()} == {"cpu"}
     assert not torch.equal(first["head.weight"].cpu(), last["head.weight"].cpu())
     return {name: each.cpu() for name, each in last.items()}
 
@@ -137,29 +131,17 @@ def predictions(module: nn.Module, where: str, **options: Any) -> Any:
     return federated.train(module, (X, Y), device=where, quiet=True, **options).predict_proba(X)
 
 
-def test_the_device_has_the_rules_of_real_ones() -> None:
-    layer = nn.Linear(2, 2)
-    before, there = layer.weight, torch.ones(2).to(device.NAME)
-    assert layer.to(device.NAME).weight is not before
-    with pytest.raises(RuntimeError, match="two devices"):
-        there + torch.ones(2)
-    with pytest.raises(TypeError, match="no float64"):
-        there.double()
-    with pytest.raises(TypeError, match="numpy"):
-        there.numpy()
-
-
 @pytest.mark.parametrize("options", RUNS, ids=lambda run: "-".join(run.values()).replace(" ", "+"))
 def test_a_combination_gives_the_weights_of_the_cpu(options: Run) -> None:
-    torch.testing.assert_close(weights_after(options, device.NAME), weights_after(options, "cpu"))
+    # another rounding can change the level of a quantised number, or the numbers that 'top-k' sends
+    limits = {"atol": 0.02, "rtol": 0.02} if IS_REAL else {}
+    torch.testing.assert_close(weights_after(options, NAME), weights_after(options, "cpu"), **limits)
 
 
 @pytest.mark.parametrize("optimizer", ["adamw", "torch.optim.Adagrad"])
 def test_an_optimiser_trains_the_moved_parameters(optimizer: str) -> None:
-    found, wanted = (
-        predictions(network(), each, optimizer=optimizer, lr=0.1) for each in (device.NAME, "cpu")
-    )
-    np.testing.assert_allclose(found, wanted, atol=1e-5)
+    found, wanted = (predictions(network(), each, optimizer=optimizer, lr=0.1) for each in (NAME, "cpu"))
+    np.testing.assert_allclose(found, wanted, atol=TOLERANCE)
     assert (found.argmax(axis=1) == Y).mean() > 0.8
 
 
@@ -175,9 +157,9 @@ def test_a_loss_and_a_second_optimiser_move_with_the_module() -> None:
             self.others = [torch.optim.SGD(module[0].parameters())]
             return module, torch.optim.SGD([*module.parameters(), loss.scale]), loss
 
-    model: Any = Model(device=device.NAME)
+    model: Any = Model(device=NAME)
     moved = [*model.module.parameters(), model.criterion.scale]
-    assert {each.device.type for each in moved} == {device.NAME}
+    assert {each.device.type for each in moved} == {NAME}
     assert list(map(id, model.optimizer.param_groups[0]["params"])) == list(map(id, moved))
     assert list(map(id, model.others[0].param_groups[0]["params"])) == list(map(id, moved[:2]))
 
@@ -190,14 +172,12 @@ def test_a_loss_and_a_second_optimiser_move_with_the_module() -> None:
     ],
 )
 def test_little_noise_gives_about_the_result_of_the_cpu(options: dict[str, Any]) -> None:
-    found, wanted = (
-        predictions(network(nn.BatchNorm1d(8)), each, **options) for each in (device.NAME, "cpu")
-    )
+    found, wanted = (predictions(network(nn.BatchNorm1d(8)), each, **options) for each in (NAME, "cpu"))
     np.testing.assert_allclose(found, wanted, atol=1e-3)
 
 
 def test_single_records_can_be_protected() -> None:
-    found = predictions(network(), device.NAME, epsilon=8, of="records", lr=1.0, clients=1, batch_size=16)
+    found = predictions(network(), NAME, epsilon=8, of="records", lr=1.0, clients=1, batch_size=16)
     assert np.isfinite(found).all()
     assert np.abs(found - network()(torch.tensor(X)).softmax(1).detach().numpy()).max() > 0.05
 
@@ -205,26 +185,26 @@ def test_single_records_can_be_protected() -> None:
 def test_the_seed_decides_the_dropout_on_the_device() -> None:
     found = []
     for before, seed in ((1, 5), (2, 5), (2, 6)):
-        device.generator.manual_seed(before)
-        found.append(predictions(network(nn.Dropout(0.5)), device.NAME, seed=seed))
+        torch.manual_seed(before)
+        found.append(predictions(network(nn.Dropout(0.5)), NAME, seed=seed))
     np.testing.assert_array_equal(found[0], found[1])
     assert not np.allclose(found[1], found[2])
 
 
 def test_the_generator_of_the_device_is_saved_and_restored() -> None:
-    states, wanted = rng_state.capture(), torch.rand(3, device=device.NAME).tolist()
-    assert torch.rand(3, device=device.NAME).tolist() != wanted
+    states, wanted = rng_state.capture(), torch.rand(3, device=NAME).tolist()
+    assert torch.rand(3, device=NAME).tolist() != wanted
     rng_state.restore(states)
-    assert torch.rand(3, device=device.NAME).tolist() == wanted
+    assert torch.rand(3, device=NAME).tolist() == wanted
 
 
-@pytest.mark.parametrize(("algorithm", "then"), [("scaffold", device.NAME), ("ditto", "cpu")])
+@pytest.mark.parametrize(("algorithm", "then"), [("scaffold", NAME), ("ditto", "cpu")])
 def test_a_run_continues_on_either_device(algorithm: str, then: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def train(where: str, **options: Any) -> Any:
         monkeypatch.setenv("ROLEML_DEVICE", where)
         module = network(nn.BatchNorm1d(8))
         return predictions(module, None, algorithm=algorithm, optimizer="adam", lr=0.01, **options)
 
-    train(device.NAME, rounds=1, checkpoint="state")
+    train(NAME, rounds=1, checkpoint="state")
     found = train(then, checkpoint="state", resume=True)
-    np.testing.assert_allclose(found, train("cpu"), atol=1e-4)
+    np.testing.assert_allclose(found, train("cpu"), atol=10 * TOLERANCE)

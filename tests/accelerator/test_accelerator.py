@@ -15,6 +15,7 @@ HERE = Path(__file__).resolve().parent
 @pytest.mark.slow
 def test_runs_on_an_accelerator_have_the_results_of_the_cpu(tmp_path: Path) -> None:
     options = ["-q", "--tb=short", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'checks'}"]
-    command = [sys.executable, "-m", "pytest", str(HERE / "checks.py"), *options]
+    files = sorted(map(str, HERE.glob("*checks.py")))
+    command = [sys.executable, "-m", "pytest", "-p", "tests.accelerator.target", *files, *options]
     done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
