@@ -34,6 +34,7 @@ from roleml.library.frameworks.input_scaling import STANDARDISED, standardised_c
 from roleml.library.frameworks.remarks import guess_notes, target_scaling_notes
 from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import leaves
+from roleml.library.models.device_facts import device_lines
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.optimizers import STEP_OPTIONS
@@ -54,7 +55,11 @@ from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.running_passes import waited_for_data_s
 from roleml.shared.units import counted, size
-from roleml.simulation.worker_processes.auto import useful_workers, would_workers_pay
+from roleml.simulation.worker_processes.auto import (
+    useful_workers,
+    would_workers_pay,
+    would_workers_speed_up_fit,
+)
 
 #: The summary suggests a faster way after a run of at least this time.
 SLOW_S = 5.0
@@ -132,6 +137,7 @@ class Overview:
         """Yield all lines of the summary before a run: data, model, rounds, devices, notes and warnings."""
         yield from self._data_lines()
         yield from self._training_lines()
+        yield from device_lines(self.model, self.plan.options.device, self.plan.options.workers)
         yield from self._device_lines()
         yield from self._target_scaling_notes()
         overridden = value_at(self.experiment.short, "roles")
@@ -460,13 +466,15 @@ class Overview:
                     "faster",
                     f"{_command_with_options(command, {'stack': stack})}; the result differs by rounding",
                 )
+        processor_s = time.process_time() - self._processor_s_before
         loader_workers = self._suggested_loader_workers(outcome)
         if loader_workers:
             suggestion = _command_with_options(command, {"loader_workers": loader_workers})
             yield "faster", f"{suggestion}; the run has mostly waited for its data"
-        elif would_workers_pay(
-            self.experiment, outcome.seconds, time.process_time() - self._processor_s_before
-        ):
+        elif options.fit and would_workers_speed_up_fit(self.experiment, outcome.seconds, processor_s):
+            with_workers = _command_with_options(command, {"workers": useful_workers(self.experiment)})
+            yield "faster", f"{with_workers}; a process calls 'fit' for one client at a time"
+        elif would_workers_pay(self.experiment, outcome.seconds, processor_s):
             yield "faster", f"{_command_with_options(command, {'workers': 'auto'})}; most cores were idle"
         if Path(folder).parent == RUNS:
             others = str(RUNS)

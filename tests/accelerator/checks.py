@@ -1,4 +1,4 @@
-"""Runs on an accelerator, compared with the CPU. `test_accelerator.py` and `make test-gpu` start this file."""
+"""Runs on an accelerator, compared with the CPU. `test_accelerator.py` and `make test-gpu` start them."""
 
 from __future__ import annotations
 

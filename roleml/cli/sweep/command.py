@@ -113,7 +113,7 @@ def register(commands: Any) -> None:
         "--jobs",
         type=at_least(1),
         metavar="N",
-        help="number of runs at a time (default: as many as there are cores and GPUs for; with --launcher, 32)",
+        help="number of runs at a time (default: one for each core, or for each GPU; with --launcher, 32)",
     )
     add(
         "--launcher",

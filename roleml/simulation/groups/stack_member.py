@@ -126,6 +126,8 @@ class StackMember:
             return None
         if request.algorithm or request.updates or self._weights.state or not self._training.passes.samples:
             return None
+        if self._weights.device.type != "cpu":  # only a model's turn may read them
+            return None
         values = self._weights.values
         if values.keys() != {f"module.{name}" for name in request.update}:
             return None

@@ -22,10 +22,6 @@ from roleml.library.models.torch.devices import moved_to, using_device
 from roleml.library.models.turns import RESIDENCE
 
 _CPU = torch.device("cpu")
-#: the methods of a model that run on its accelerator
-_COMPUTING = ("train", "test", "scores", "outputs", "compute_gradients", "apply_gradients")
-#: the methods that read or write the tensors of a model wherever they are
-_ACCESSING = ("get_params", "set_params", "update_params", "state_dict", "load_state_dict")
 
 
 class Residence:
@@ -39,7 +35,7 @@ class Residence:
         #: True if the model waits on the CPU between its turns
         self.offloads = offloads
         self._open_turns = 0
-        self._has_left_nothing = False
+        self._is_offloaded = False
         self._carried: list[dict[str, Any]] = []
         #: each tensor's object on the other side, for devices such as XLA, where none can move in place
         self._twins: dict[torch.Tensor, torch.Tensor | None] = {}
@@ -53,7 +49,7 @@ class Residence:
         """Wait for the accelerator, and keep the model on it within the context. Turns may be nested."""
         with using_device(self.device):
             self._open_turns += 1
-            self._has_left_nothing = False
+            self._is_offloaded = False
             try:
                 if model.device != self.device:
                     self._move(model, self.device)
@@ -63,9 +59,13 @@ class Residence:
                 if self.offloads and not self._open_turns:
                     self.offload(model)
 
-    def access(self, model: Any) -> AbstractContextManager[None]:
-        """Return a context for copying a model's tensors. It waits only if some may be on the accelerator."""
-        if self._has_left_nothing and not model.skip_frozen:  # a working model may share the frozen ones
+    def state_access(self, model: Any) -> AbstractContextManager[None]:
+        """Return a context for copying a model's state, of which the loss and the scaler never move."""
+        return using_device(self.device)
+
+    def params_access(self, model: Any) -> AbstractContextManager[None]:
+        """Return a context for copying a model's parameters. It waits if they may be on the accelerator."""
+        if self._is_offloaded and not model.skip_frozen:  # a working model may share the frozen ones
             return nullcontext()
         return using_device(self.device)
 
@@ -75,7 +75,7 @@ class Residence:
         before = self._carried
         self._carried = [*before, *tensors]
         try:
-            with self.access(model):
+            with self.params_access(model):
                 self._move_carried(model.device)
             yield
         finally:
@@ -85,7 +85,7 @@ class Residence:
         """Move the model to the CPU, unless that could change its results. Call this within a turn."""
         if _can_move(model):
             self._move(model, _CPU)
-            self._has_left_nothing = all(tensor.is_cpu for tensor in _tensors_in(model.criterion))
+            self._is_offloaded = True
 
     def _move(self, model: Any, device: torch.device) -> None:
         """Move the module with its gradients and optimisers. The loss stays, since models may share it."""
@@ -146,23 +146,41 @@ class Residence:
         return twin
 
 
+#: for each context of a `Residence`, the methods of a model that run in it
+_METHODS = {
+    "turn": (
+        "train",
+        "test",
+        "scores",
+        "outputs",
+        "compute_gradients",
+        "apply_gradients",
+        "try_steps",
+        "takes_standardised_targets",
+    ),
+    "params_access": ("get_params", "set_params", "update_params"),
+    "state_access": ("state_dict", "load_state_dict"),
+}
+
+
 def add_turns(cls: type) -> None:
     """Make the methods of a model class, such as `train` and `get_params`, wait for its accelerator."""
-    for name in (*_COMPUTING, *_ACCESSING):
-        method = vars(cls).get(name)
-        if isinstance(method, FunctionType):
-            setattr(cls, name, _with_turn(method, computes=name in _COMPUTING))
+    for context, names in _METHODS.items():
+        for name in names:
+            method = vars(cls).get(name)
+            if isinstance(method, FunctionType):
+                setattr(cls, name, _with_context(method, context))
 
 
-def _with_turn(method: Callable[..., Any], *, computes: bool) -> Callable[..., Any]:
-    """Wrap a method of a model in a turn. The wrapper names no module, so any release can unpickle it."""
+def _with_context(method: Callable[..., Any], context: str) -> Callable[..., Any]:
+    """Wrap a model's method in a context of its `Residence`, by name, so that any release can unpickle it."""
 
     @wraps(method)
     def call_in_turn(self: Any, /, *args: Any, **options: Any) -> Any:
         residence = getattr(self, RESIDENCE, None)
         if residence is None:
             return method(self, *args, **options)
-        with residence.turn(self) if computes else residence.access(self):
+        with getattr(residence, context)(self):
             return method(self, *args, **options)
 
     return call_in_turn

@@ -34,6 +34,7 @@ from roleml.library.models.torch.aliases import address_of, aliases_in
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.base import warn_of_misspelt
 from roleml.library.models.torch.batches import MeanLoss, clear_gradients
+from roleml.library.models.torch.devices import using_device
 from roleml.library.models.torch.fast_step import has_plain_step
 from roleml.library.models.torch.hooks import step_hooks, tensor_hooks
 from roleml.library.models.torch.stacks.check import PlainStep, StackCheck, StepResult, step_result
@@ -143,6 +144,11 @@ class Weights:
     #: the settings of each group of the optimiser, and the names of all its options
     rules: tuple[UpdateRule, ...]
     options: frozenset[str]
+
+    @property
+    def device(self) -> torch.device:
+        """The device on which the stack computes."""
+        return next(iter(self.values.values())).device
 
     def write(self, model: Any) -> None:
         """Copy this client's parameters, buffers and optimiser state into a model with the same layers."""
@@ -262,7 +268,8 @@ class Stacker:
                 stacks[rules, (epoch.weights.network, mu)].append(epoch)
         for key, members in stacks.items():
             try:
-                reason = _Stack(members, key[0]).train()
+                with using_device(members[0].weights.device):
+                    reason = _Stack(members, key[0]).train()
             except (MemoryError, RuntimeError) as error:  # such as a lack of memory for the whole stack
                 reason = _explain_failure(error)
             if reason:
