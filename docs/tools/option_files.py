@@ -124,6 +124,14 @@ Integer: TypeAlias = int | SupportsIndex
 Number: TypeAlias = float | SupportsFloat
 
 
+class TorchDevice(Protocol):
+    """A `torch.device`."""
+
+    @property
+    def type(self) -> str:
+        """The kind of device, such as cuda."""
+
+
 class Array(Protocol):
     """A NumPy array, which a call may pass in place of a list."""
 

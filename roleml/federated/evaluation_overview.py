@@ -31,6 +31,7 @@ class EvaluationOverview(Overview):
         assert data is not None
         yield "data", f"{data.size('all'):,} {data.source.noun} of {counted(self.plan.clients, 'client')}"
         yield "model", f"that of {os.path.relpath(str(self.plan.options.start_from))}, which is not trained"
+        yield from self._accelerator_lines()
         note = unused_options_note(self.plan.given)
         if note:
             yield "note", note

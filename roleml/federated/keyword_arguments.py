@@ -17,6 +17,14 @@ Integer: TypeAlias = int | SupportsIndex
 Number: TypeAlias = float | SupportsFloat
 
 
+class TorchDevice(Protocol):
+    """A `torch.device`."""
+
+    @property
+    def type(self) -> str:
+        """The kind of device, such as cuda."""
+
+
 class Array(Protocol):
     """A NumPy array, which a call may pass in place of a list."""
 
@@ -103,8 +111,8 @@ class TrainKeywords(TypedDict, total=False):
     validate_every: Integer | None
     """the number of rounds between two measurements of the model; the last round is always measured
     (default: 1)."""
-    device: str | None
-    """the torch device, such as cuda or auto."""
+    device: str | TorchDevice | None
+    """the torch device, such as cuda or auto; by default, a simulation uses that of your module."""
     workers: Integer | Literal["auto"] | None
     """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
     round, the memory and the GPUs (default: 1)."""

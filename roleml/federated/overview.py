@@ -137,7 +137,7 @@ class Overview:
         """Yield all lines of the summary before a run: data, model, rounds, devices, notes and warnings."""
         yield from self._data_lines()
         yield from self._training_lines()
-        yield from device_lines(self.model, self.plan.options.device, self.plan.options.workers)
+        yield from self._accelerator_lines()
         yield from self._device_lines()
         yield from self._target_scaling_notes()
         overridden = value_at(self.experiment.short, "roles")
@@ -146,6 +146,12 @@ class Overview:
         yield from (
             ("warning", text) for text in (*self._validated.check_warnings, *self._validated.warnings)
         )
+
+    def _accelerator_lines(self) -> Iterator[Line]:
+        """Yield the device on which the model computes, unless sites or a script choose their own."""
+        options = self.plan.options
+        if self.plan.data is not None and not options.script:
+            yield from device_lines(self.model, options.device, options.workers)
 
     def _device_lines(self) -> Iterator[Line]:
         """Yield a summary line about simulated devices and the virtual clock, if the run uses either."""

@@ -93,7 +93,7 @@ def wide() -> nn.Module:
 
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_forty_clients_need_at_most_two_copies_more_than_a_plain_loop(architecture: str) -> None:
-    x = torch.randn(400, 4, generator=torch.Generator().manual_seed(0))
+    x = torch.randn(320, 4, generator=torch.Generator().manual_seed(0))
     y = (x[:, 0] > x[:, 1]).long()
     collect_garbage()
     if not target.IS_REAL:
@@ -112,7 +112,14 @@ def test_forty_clients_need_at_most_two_copies_more_than_a_plain_loop(architectu
     optimizer.state.clear()
     seen.clear()
     with_momentum = {"type": "sgd", "options": {"momentum": 0.9}}
-    options = {"clients": 40, "rounds": 2, "batch_size": 8, "optimizer": with_momentum}
+    options = {
+        "clients": 40,
+        "rounds": 2,
+        "batch_size": 8,
+        "test": 0.02,
+        "validation": 0.02,
+        "optimizer": with_momentum,
+    }
     run = federated.train(module, (x, y), architecture=architecture, **options)
     assert {each[0] for each in seen} == {f"{NAME}:0"}
     assert max(each[2] for each in seen) <= limit

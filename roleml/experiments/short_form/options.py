@@ -312,7 +312,8 @@ class Training(DataOptions):
     device: Annotated[
         str | None,
         Option(
-            "the torch device, such as cuda or auto",
+            "the torch device, such as cuda or auto; by default, a simulation uses that of your module",
+            python_type="str | TorchDevice",
             group=HelpGroup.RUNNING,
             in_tests="used",
             changes_results=False,

@@ -12,6 +12,7 @@ from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.compat import declared
 from roleml.library.data.data import not_warning
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.turns import has_accelerator
 from roleml.shared.errors import option_error
 
 #: A stack is suggested for so many clients in a round at each worker, and has at most the second number.
@@ -46,6 +47,8 @@ def suggested_stack(plan: Plan, model: Any, per_round: int) -> int | None:
     """
     size = min(per_round, MOST_CLIENTS)
     if "stack" in plan.given or size < FEWEST_CLIENTS or not declared(model, "trains_in_stacks"):
+        return None
+    if has_accelerator(model):  # the limits were measured on the CPU
         return None
     if architecture_of(plan).round_shape() not in ("star", "alone"):  # others ask fewer clients at once
         return None

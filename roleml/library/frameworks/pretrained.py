@@ -25,7 +25,7 @@ class Pretrained(Framework):
         return trial.has_texts and not hasattr(model, "get_params") and not is_keras_model(model)
 
     def wrap(self, trial: Trial) -> Arguments:
-        source: Arguments = {"module": trial.options.model}
+        source: Arguments = {"module": trial.options.model, **trial.device_argument(trial.definition)}
         if isinstance(trial.definition, str):
             source = {"name": trial.definition}
         if len(trial.schema.shape) == 3:

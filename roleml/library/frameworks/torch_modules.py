@@ -64,6 +64,7 @@ class Torch(Framework):
         """
         arguments = trial.source_arguments(self.model_key) | own | {"shape": list(trial.schema.shape)}
         arguments |= trial.task_arguments | trial.dtype_argument()
+        arguments |= trial.device_argument(trial.specimen.example)
         if trial.reading.get("ignore_index") is not None:
             arguments["ignore_index"] = trial.reading["ignore_index"]
         arguments |= {

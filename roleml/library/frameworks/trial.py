@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from roleml.library.frameworks.specimens import Specimen, Specimens
+from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.shared.errors import option_error
 
@@ -133,6 +134,13 @@ class Trial:
         if self.data is not None and not self.is_raw and self.data.sample(1)[0].dtype.kind in "iu":
             return {"dtype": "int64"}
         return {}
+
+    def device_argument(self, module: Any) -> Arguments:
+        """Return the `device` of a simulated module that is on a GPU, or `{}`. Sites choose their own."""
+        device = device_of_module(module)
+        if device is None or self.data is None or "device" in self.given or self.options.script:
+            return {}
+        return {"device": device}
 
     def allows_rule(self, argument: str) -> bool:
         """Return True for a new run, and for a resumed one whose model has begun with this argument."""

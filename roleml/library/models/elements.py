@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from contextlib import nullcontext
 from typing import Any
 
 from roleml.core.actor import rng_state
@@ -24,9 +23,7 @@ def build_model(element: Mapping[str, Any]) -> Any:
     """
     constructor = as_definition(element.get("class") or element["constructor"])
     arguments = element.get("constructor_args") or {}
-    # a trial with a sample may have the user's own module instead of a copy, which must stay on its GPU
-    offloading = nullcontext() if "sample" in arguments else offloading_idle_models()
-    with rng_state.seeded("model"), offloading:
+    with rng_state.seeded("model"), offloading_idle_models():
         if _constructor_options(element).get("objects"):
             arguments = with_objects(arguments)
         return constructor(**arguments)

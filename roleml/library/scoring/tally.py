@@ -18,6 +18,7 @@ from roleml.library.caveats import CaveatKind
 from roleml.library.floors import floors, has_effect, record_effect
 from roleml.library.models.arrays import as_array, is_image_shape, one_hot_axis_of
 from roleml.library.models.bases import Scoring
+from roleml.library.models.turns import on_device
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
@@ -96,9 +97,10 @@ class Tally:
     def count(self, model: Any, data: Iterable[Any]) -> Tally:
         """Count the predictions of a model for batches `(x, y)`. Raises ValueError if they do not fit."""
         require_scores(model)
-        for x, y in data:
-            if len(y):
-                self.count_batch(model, as_array(model.scores(x)).astype(float, copy=False), y)
+        with on_device(model):
+            for x, y in data:
+                if len(y):
+                    self.count_batch(model, as_array(model.scores(x)).astype(float, copy=False), y)
         return self
 
     def count_batch(self, model: Any, scores: Array, y: Any) -> Tally:

@@ -151,6 +151,7 @@ _METHODS = {
     "turn": (
         "train",
         "test",
+        "observed_test",
         "scores",
         "outputs",
         "compute_gradients",

@@ -48,6 +48,7 @@ from roleml.library.models.torch.stacks.steps import (
     read_update_rule,
     step_count,
 )
+from roleml.library.models.turns import on_device
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -77,7 +78,8 @@ def why_not_stackable(model: Any, batch: Any = None) -> str | None:
     """
     reasons: list[str] = []
     stacker = Stacker(lambda _, reason: reasons.append(reason))
-    start = stacker.start(model)
+    with on_device(model):
+        start = stacker.start(model)
     if start and batch is not None:
         stacker.train([Epoch(start, [batch] * CHECKED_STEPS) for _ in range(2)])
     if not reasons:
