@@ -13,6 +13,7 @@ from roleml.library.models.elements import build_model
 from tests.accelerator import device
 from tests.accelerator.checks import X, Y, network, predictions
 from tests.accelerator.device import NAME, usage
+from tests.accelerator.framework_checks import TEXTS, Classifier, save_tiny_model
 from tests.accelerator.target import collect_garbage
 
 
@@ -74,3 +75,30 @@ def test_more_batches_and_epochs_do_not_move_the_model_more_often(architecture: 
         return usage.uploaded_bytes / sum(weight.nbytes for weight in module.parameters())
 
     assert uploaded_models(batch_size=4, epochs=2) < uploaded_models(batch_size=128) + 0.5
+
+
+class TwoOutputs(nn.Linear):
+    def forward(self, x: torch.Tensor) -> Any:
+        return {"out": super().forward(x), "inputs": x}
+
+
+@pytest.mark.parametrize("kind", ["plain", "weighted", "several outputs", "lightning", "pretrained"])
+def test_no_step_waits_for_the_device_to_read_its_loss(kind: str) -> None:
+    batch: Any = X[:4], Y[:4]
+    wrapper = "torch-module"
+    arguments = {"module": network(), "shape": [4], "outputs": 2, "sample": batch}
+    if kind == "weighted":
+        arguments["loss"] = nn.CrossEntropyLoss(torch.ones(2))
+    elif kind == "several outputs":
+        arguments["module"] = TwoOutputs(4, 2)
+    elif kind == "lightning":
+        wrapper, arguments["module"] = "lightning-module", Classifier
+    elif kind == "pretrained":
+        wrapper, arguments = kind, {"name": save_tiny_model(), "task": "classification", "outputs": 2}
+        batch = TEXTS[:4], Y[:4]
+    model = build_model({"class": wrapper, "constructor_args": {**arguments, "device": NAME}})
+    before_forward = []  # transformers reads its mask, which does not count
+    model.module.register_forward_pre_hook(lambda *_: before_forward.append(usage.reads))
+    model.module.register_forward_hook(lambda *_: setattr(usage, "reads", before_forward[-1]))
+    assert model.train([batch] * 4)["loss"] > 0
+    assert before_forward == before_forward[:1] * 4

@@ -13,6 +13,9 @@ import torch
 
 from roleml.core.actor import rng_state
 
+# transformers would look for kernels on the internet, and knows none for the imitation
+os.environ.update(USE_HUB_KERNELS="0", HF_HUB_OFFLINE="1")
+
 IS_REAL = bool(os.environ.get("ROLEML_TEST_GPU"))
 if not IS_REAL:
     from tests.accelerator.device import usage

@@ -43,6 +43,13 @@ def test_one_client_ends_with_the_weights_of_its_own_fit() -> None:
     assert_same(run.model, fit(model, CLIENTS[0], epochs=6))
 
 
+def test_a_missing_device_falls_back_to_the_cpu_with_the_weights_of_its_own_fit(caplog: Any) -> None:
+    model = build()
+    run = train_in_order(model, CLIENTS[:1], device="xpu:1")
+    assert "trained on the CPU" in caplog.text
+    assert_same(run.model, fit(model, CLIENTS[0], epochs=3))
+
+
 def averaging() -> Any:
     return build(optimizer=keras.optimizers.Adam(0.05, use_ema=True, ema_momentum=0.9))
 

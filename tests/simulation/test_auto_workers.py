@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
 
@@ -11,6 +13,7 @@ from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment, memory
+from roleml.simulation.sweep import pool
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.worker_processes import auto
 
@@ -68,6 +71,61 @@ def test_each_worker_has_a_gpu(device: str, workers: int, monkeypatch: pytest.Mo
     monkeypatch.setattr("torch.accelerator.device_count", lambda: 4)
     monkeypatch.setenv("ROLEML_DEVICE", device)
     assert auto.useful_workers(experiment) == workers
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize(
+    ("device", "workers", "jobs", "gpus"),
+    [
+        ("cuda", 1, None, "0123"),
+        ("cuda", 2, None, "02"),
+        ("cuda:1,cuda:3", 1, 3, "131"),
+        ("cuda:2", 1, None, "2"),
+    ],
+)
+def test_a_sweep_gives_each_run_a_free_gpu(
+    device: str, workers: int, jobs: int | None, gpus: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from roleml.library.models.torch.devices import choose_device
+
+    monkeypatch.setattr("torch.cuda.is_available", lambda: True)
+    for module in ("cuda", "accelerator"):
+        monkeypatch.setattr(f"torch.{module}.device_count", lambda: 4)
+    monkeypatch.setattr(pool, "cores", lambda: 16)
+    started, used = [], []
+
+    def start(*_: Any, environment: dict[str, str], **__: Any) -> Mock:
+        with patch.dict(os.environ, environment):
+            used.append(str(choose_device(device).index))
+        started.append(Mock(exit_code=None))
+        return started[-1]
+
+    def end_the_newest(*_: Any) -> None:
+        started.pop().exit_code = 1
+
+    monkeypatch.setattr(pool, "Children", lambda: Mock(run=start, wait_for=end_the_newest, running=[]))
+    model = {"class": "lenet5", "constructor_args": {"device": device}}
+    config = {"roles": {"a": {"b": {"impl": {"model": model}}}}, "experiment": {"workers": workers}}
+    runs = [PlannedRun(Path(f"run{number}"), config) for number in range(6)]
+    assert len(list(pool.carried_out(runs, pool.jobs_for(runs, jobs), MagicMock()))) == 6
+    assert "".join(used) == gpus.ljust(6, gpus[-1])
+
+
+@pytest.mark.parametrize(
+    ("cores", "workers", "seconds", "processor_s", "pays"),
+    [
+        (2, 1, 60, 60, True),
+        (2, 1, 5, 5, False),
+        (2, 1, 60, 110, False),
+        (1, 1, 60, 30, False),
+        (8, 2, 60, 1, False),
+    ],
+)
+def test_workers_speed_up_a_long_run_with_fit_even_on_two_cores(
+    cores: int, workers: int, seconds: float, processor_s: float, pays: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auto, "cores", lambda: cores)
+    assert auto.would_workers_speed_up_fit(experiment_with(workers=workers), seconds, processor_s) == pays
 
 
 @pytest.mark.parametrize(("obstacle", "workers"), [(None, 2), ("a thread is running", 1)])

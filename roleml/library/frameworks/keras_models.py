@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache
 from typing import Any
@@ -75,7 +76,8 @@ class Keras(Framework):
         return arguments | _label_arguments(trial, tried) | _scale_arguments(trial, tried)
 
     def takes_instance(self, arguments: Mapping[str, Any], instance: Any) -> bool:
-        return "device" not in arguments  # Keras cannot move a model that is built
+        # Keras cannot move a model that is built
+        return "device" not in arguments and not os.environ.get("ROLEML_DEVICE")
 
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         yield from label_warnings(trial, model)

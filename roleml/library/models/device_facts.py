@@ -32,8 +32,10 @@ def device_lines(model: Any, wanted: str | None, workers: int | str) -> Iterator
     is_torch = is_instance_by_name(model, "roleml.library.models.torch.base", "SimpleTorchModel")
     if has_accelerator(model):
         name = str(vars(model)[RESIDENCE].device)
-    elif is_torch or is_instance_by_name(model, "roleml.library.models.keras", "KerasModel"):
+    elif is_torch:
         name = str(model.device)
+    elif is_instance_by_name(model, "roleml.library.models.keras", "KerasModel"):
+        name = model.device_name()
     else:
         return
     kind = name.partition(":")[0]

@@ -30,6 +30,7 @@ from roleml.library.models.keras_copies import (
     renumber_metrics,
     values_of,
 )
+from roleml.library.models.keras_devices import choose_keras_device, using_keras_device
 from roleml.library.models.keras_outputs import (
     absorb_scale,
     absorbed_scale,
@@ -41,6 +42,7 @@ from roleml.library.models.keras_outputs import (
 )
 from roleml.library.models.observed import MetricSums, Observe, ObservedBatch, is_read_on_demand
 from roleml.library.models.optimizers import warn_of_high_rate
+from roleml.library.models.turns import fit_turn
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
@@ -115,7 +117,6 @@ class KerasModel:
         self._one_class = one_class
         self._fit = as_definition(fit)
         self._evaluate = as_definition(evaluate)
-        self._device = device
         self._lock = threading.RLock()
         #: True once Keras's own evaluation has given an accuracy
         self._reports_accuracy = False
@@ -124,6 +125,7 @@ class KerasModel:
         self._epochs_done = 0
         self._policy = policy
         definition = as_definition(module)  # its file may choose the backend
+        self._device = choose_keras_device(device)
         with self._in_use(), global_policy(policy):
             self.network = _build_or_copy(definition, arguments or {}, copies=copies)
             self._moves_channels = _needs_channels_last(self.network, shape)
@@ -153,18 +155,14 @@ class KerasModel:
                 renumber_metrics(self._predicting, metric_names)
         self._weights = _weights_by_position(self.network)
 
+    def device_name(self) -> str:
+        """Return the backend's name of the device on which the model computes."""
+        return self._device
+
     @contextmanager
     def _in_use(self) -> Iterator[None]:
         """Choose the device, and keep other threads out: on JAX, variables are empty during a computation."""
-        with self._lock, ExitStack() as scopes:
-            if self._device not in (None, "auto"):
-                import keras
-
-                name = str(self._device)
-                if keras.backend.backend() != "torch":
-                    kind, _, index = name.replace("cuda", "gpu").partition(":")
-                    name = f"{kind}:{index or 0}"
-                scopes.enter_context(keras.device(name))
+        with using_keras_device(self._device), self._lock:
             yield
 
     def _try_forward(self, x: Any, classes: int) -> Any:
@@ -347,7 +345,8 @@ class KerasModel:
                 mean, deviation = np.array(self._scale, np.float32)
                 data = ((x, (as_array(y) - mean) / deviation) for x, y in data)
             if self._fit is not None:
-                return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
+                with fit_turn():
+                    return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}

@@ -25,8 +25,8 @@ def choose_keras_device(device: object) -> str:
         from roleml.library.models.torch.devices import choose_device  # needs torch
 
         if wanted == "auto":
-            wanted = os.environ.get("KERAS_TORCH_DEVICE") or keras.ops.zeros(0).device.type
-        return str(choose_device(wanted.replace("gpu", "cuda")))
+            wanted = os.environ.get("KERAS_TORCH_DEVICE") or keras.ops.zeros((0,)).device.type
+        return str(choose_device(wanted.replace("gpu", "cuda")))  # as Keras reads this name
 
     names = wanted.split(",")
     name = names[worker_number() % len(names)].strip()

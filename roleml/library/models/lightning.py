@@ -40,7 +40,6 @@ from roleml.library.models.optimizers import BASE_LR, STEP_OPTIONS, options_for_
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch, read_numbers
 from roleml.library.models.torch.copies import copy_module
-from roleml.library.models.torch.devices import move
 from roleml.library.models.torch.lightning_fit import ClientFit, held_objects
 from roleml.library.models.torch.lightning_trainer import (
     callbacks_for_evaluation,
@@ -418,7 +417,10 @@ class LightningModel(ModuleModel):
             ):
                 yield trainer
         finally:
-            move(network, self.device)  # a `Trainer` leaves it on the CPU
+            if network is not self._network and self.device.type != "cpu":
+                # the trainer's cycles of references would keep this copy on the accelerator
+                for weight in network.parameters():
+                    weight.data = weight.new_empty(0)
 
     @contextmanager
     def hooked(

@@ -115,7 +115,6 @@ class ClientFit:
         driver.on_fit_start = lambda *_: self._hand_over(trainer, live, callbacks)
         driver.on_train_epoch_start = begin_epoch
         driver.on_train_batch_start = begin_batch
-        driver.on_fit_end = lambda *_: self._regroup(trainer, self._groups)  # the module is on the CPU
         driver.on_train_end = lambda *_: self._note_groups(trainer)
         modes = {layer: layer.training for layer in module.modules()}
         self._groups = []

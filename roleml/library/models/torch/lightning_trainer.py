@@ -70,9 +70,8 @@ def new_trainer(
     callback = type("RoleMLCallback", (lightning.Callback,), {})()
     vars(callback).update(callbacks or {})
     environments = importlib.import_module(f"{lightning.__name__}.plugins.environments")
-    devices: Any = 1
-    if device.type == "cuda" and device.index is not None:
-        devices = [device.index]
+    if device.type != "cpu":
+        hooks["cpu"] = lambda: module  # a trainer would move it there at its end
     plugins = [environments.LightningEnvironment()]  # one process, also in Slurm
     steps = step_options or StepOptions()
     scaler = steps.new_scaler(device)
@@ -82,8 +81,7 @@ def new_trainer(
     with rng_state.exclusive(), _silenced(), replaced_hooks(module, hooks):
         try:
             yield lightning.Trainer(
-                accelerator=device.type,
-                devices=devices,
+                **_device_arguments(lightning, device),
                 max_epochs=max_epochs,
                 callbacks=[callback],
                 plugins=plugins,
@@ -100,6 +98,17 @@ def new_trainer(
             steps.keep_scale(scaler)
         finally:
             module.trainer = None
+
+
+def _device_arguments(lightning: Any, device: torch.device) -> dict[str, Any]:
+    """Return the arguments with which a `Trainer` computes on exactly this device."""
+    if device.type == "cuda":
+        return {"accelerator": "cuda", "devices": [device.index or 0]}
+    if device.type in ("cpu", "mps", "xla"):
+        return {"accelerator": device.type, "devices": 1}
+    # Lightning has no accelerator for other devices, such as Intel's xpu, and they need no setup
+    accelerator = type("OtherAccelerator", (lightning.accelerators.CPUAccelerator,), {"setup_device": skip})()
+    return {"accelerator": accelerator, "strategy": lightning.strategies.SingleDeviceStrategy(device)}
 
 
 def progress_of(trainer: Any) -> dict[str, Any]:

@@ -106,6 +106,8 @@ class Residence:
         finally:  # also if the accelerator had room for only a part
             for optimizer in model._optimizers_to_move():
                 _follow_parameters(optimizer, moved)
+        # the user's code may have replaced tensors
+        self._twins = {tensor: self._twins[tensor] for tensor in moved.values() if tensor in self._twins}
         self._move_carried(device)
 
     def _move_carried(self, device: torch.device) -> None:
