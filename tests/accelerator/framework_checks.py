@@ -25,6 +25,7 @@ TEXTS = [f"{first} {second} {third}" for first in "abc" for second in "abc" for 
 class Classifier(lightning.LightningModule):
     def __init__(self) -> None:
         super().__init__()
+        torch.default_generator.manual_seed(0)
         self.layers = network(nn.Linear(8, 1024), Watch(), nn.Linear(1024, 8))
 
     def forward(self, x: torch.Tensor) -> Any:
