@@ -20,6 +20,8 @@ from roleml.library.data.keras_data import is_keras_dataset
 from roleml.library.data.tables.source import TableSource
 from roleml.library.models.arrays import leaves
 from roleml.library.models.frameworks import is_data_module
+from roleml.library.models.own_code import OwnCode
+from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
 
@@ -59,13 +61,22 @@ def adapt_data_to_model(plan: Plan) -> Plan:
     with not_warning(data.warnings):
         if data.source.raw:
             return with_raw_batch_options(plan, module)
-        if loss_needs_signed_labels(plan, data):
+        if loss_needs_signed_labels(plan, data) or _fit_needs_own_items(plan, data):
             return _switch_to_raw_batches(plan, module)
         if framework.has_own_loop and _preprocessing_changes_labels(data):
             raw_plan = _switch_to_raw_batches(plan, module)
             if _try_model(raw_plan) != _Fit.FAILS:
                 return raw_plan
         return _choose_format_by_trial(plan, data, module)
+
+
+def _fit_needs_own_items(plan: Plan, data: Data) -> bool:
+    """Tell whether `fit` gives the items to a `Trainer` of transformers, for which they must stay dicts."""
+    datasets = data.source.datasets
+    if not plan.options.fit or datasets is None or 0 in datasets.layout.keys:
+        return False
+    is_of_transformers = hasattr(trial_of(plan).specimen.example, "save_pretrained")
+    return is_of_transformers and OwnCode(as_definition(plan.options.fit)).names_class_ending("Trainer")
 
 
 def _preprocessing_changes_labels(data: Data) -> bool:

@@ -386,7 +386,8 @@ class Batches(DatasetBatchView):
     def __load_here(self, index_batches: Iterable[list[int]]) -> Iterator[Any]:
         """Read the batches in this process, with the global generators as they are."""
         share = self.dataset
-        if self.prefetch:
+        # fixed items need the generators, which the model's thread may hold while it waits for them
+        if self.prefetch and not self.__is_fixed:
             if self.is_for_training and share.datasets is not None and share.datasets.is_random:
                 warn_once(
                     logger,

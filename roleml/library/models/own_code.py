@@ -76,6 +76,12 @@ class OwnCode:
             return True
         return any(isinstance(variable.value, WeakKeyDictionary) for variable in self._variables.values())
 
+    def names_class_ending(self, ending: str) -> bool:
+        """Tell whether the code reads a name with this ending, as `Seq2SeqTrainer` has "Trainer"."""
+        return any(
+            name.endswith(ending) for code in self._codes for name in (*code.co_names, *code.co_freevars)
+        )
+
     def may_read_attribute(self, name: str) -> bool:
         """Return True if the code reads an attribute of this name, or if none was found, as in a package."""
         return not self._codes or bool(self._attributes[name] or self._globals["getattr"])

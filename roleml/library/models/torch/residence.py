@@ -36,6 +36,7 @@ class Residence:
         self.offloads = offloads
         self._open_turns = 0
         self._is_offloaded = False
+        self._has_moved = False
         self._carried: list[dict[str, Any]] = []
         #: each tensor's object on the other side, for devices such as XLA, where none can move in place
         self._twins: dict[torch.Tensor, torch.Tensor | None] = {}
@@ -106,6 +107,7 @@ class Residence:
         finally:  # also if the accelerator had room for only a part
             for optimizer in model._optimizers_to_move():
                 _follow_parameters(optimizer, moved)
+        self._has_moved = True
         # the user's code may have replaced tensors
         self._twins = {tensor: self._twins[tensor] for tensor in moved.values() if tensor in self._twins}
         self._move_carried(device)
@@ -117,7 +119,8 @@ class Residence:
     def _move_tensor(self, tensor: torch.Tensor, device: torch.device) -> torch.Tensor:
         """Move a parameter or buffer with its gradient. Return the same object, where torch allows that."""
         values = tensor.detach().to(device)
-        if not tensor.is_leaf:  # a buffer that the last step has computed
+        # the last step may have computed a buffer, and the first one may be a global tensor of the user
+        if not isinstance(tensor, nn.Parameter) and not (tensor.is_leaf and self._has_moved):
             return values
         gradient = moved_to(tensor.grad, device)
         tensor.grad = None

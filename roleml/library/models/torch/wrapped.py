@@ -42,6 +42,7 @@ from roleml.library.models.torch.losses import (
     build_loss,
     resolve_option,
 )
+from roleml.library.models.torch.own_batches import dataset_for_user
 from roleml.library.models.torch.step_options import StepOptions
 from roleml.library.models.torch.test import rows_of, scores_of_outputs, xy_metric_sums
 from roleml.library.models.torch.train import default_xy_train
@@ -476,7 +477,7 @@ class TensorBatches:
         """Wrap an iterable of batches, so that iterating gives torch tensors on `device`."""
         self._batches = batches
         self._device = device
-        self.dataset = getattr(batches, "dataset", batches)
+        self.dataset = dataset_for_user(batches)
 
     def __iter__(self) -> Iterator[Any]:
         """Yield each batch with its arrays as tensors on the device. Raises if the task is cancelled."""
