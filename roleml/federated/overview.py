@@ -53,7 +53,7 @@ from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_
 from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
-from roleml.shared.running_passes import waited_for_data_s
+from roleml.shared.running_passes import WaitingMeter
 from roleml.shared.units import counted, size
 from roleml.simulation.worker_processes.auto import (
     useful_workers,
@@ -100,7 +100,7 @@ class Overview:
         """The data, the clients, the model and the rounds, as a text."""
         self._printed_warnings: list[str] = []
         self._processor_s_before = time.process_time()
-        self.__waited_s_before = waited_for_data_s()
+        self.__waiting = WaitingMeter()
         self.__per_class_by_folder: dict[Path, Any] = {}
 
     def told(self) -> AbstractContextManager[None]:
@@ -490,9 +490,8 @@ class Overview:
 
     def _suggested_loader_workers(self, outcome: Outcome) -> int | None:
         """Return a value for `loader_workers` if the run has read items itself for most of its time."""
-        waited_s = waited_for_data_s() - self.__waited_s_before
         data = self._known_data
-        if data is None or waited_s < max(LONG_READING_S, outcome.seconds / 2):
+        if data is None or not self.__waiting.has_mostly_waited(max(LONG_READING_S, outcome.seconds / 2)):
             return None
         if data.source.datasets is not None and data.source.datasets.are_streams:
             return None

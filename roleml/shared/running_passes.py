@@ -45,11 +45,13 @@ class RunningPass:
 
     def __enter__(self) -> None:
         self._token = _current.set(self)
+        self._began_s = time.perf_counter()
         _running.add(self)
 
     def __exit__(self, *_: object) -> None:
         _running.discard(self)
         _current.reset(self._token)
+        _seconds["passes"] += time.perf_counter() - self._began_s
 
     def advance(self) -> None:
         """Count a batch. The pace is measured from the first one, before which workers may have to start."""
@@ -71,6 +73,8 @@ class RunningPass:
 
 
 _running: set[RunningPass] = set()  # without a lock: each use is a single operation
+#: the duration of all passes so far, and the part of it in which they have read items without workers
+_seconds = {"passes": 0.0, "waiting": 0.0}
 _current: ContextVar[RunningPass | None] = ContextVar("roleml_pass", default=None)
 
 
@@ -91,16 +95,19 @@ def public_passes(actor: str) -> list[PassState]:
     return [each.state() for each in _running.copy() if each.is_public and each.actor == actor]
 
 
-#: the seconds that this process has waited for files or items, without a loader's workers
-_waited_s = [0.0]
-
-
 def add_wait_for_data(seconds: float) -> None:
     """Count a time in which a pass has read items itself. Threads may lose a count."""
     if _current.get() is not None:
-        _waited_s[0] += seconds
+        _seconds["waiting"] += seconds
 
 
-def waited_for_data_s() -> float:
-    """Return the sum of all such times. As with `time.process_time`, only differences have a meaning."""
-    return _waited_s[0]
+class WaitingMeter:
+    """A measure of how long this process's passes have waited for data since it was made."""
+
+    def __init__(self) -> None:
+        self._before = dict(_seconds)
+
+    def has_mostly_waited(self, least_s: float) -> bool:
+        """Return True if they have waited for most of their time, and for at least `least_s` in all."""
+        passes_s, waiting_s = (_seconds[name] - self._before[name] for name in ("passes", "waiting"))
+        return waiting_s >= max(least_s, passes_s / 2)

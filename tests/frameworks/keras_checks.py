@@ -383,6 +383,7 @@ def test_a_py_dataset_ends_with_the_weights_and_scores_of_its_own_fit() -> None:
     assert_same(run.model, fit(model, CLIENTS[0], epochs=2))
     x, y = CLIENTS[1]
     predicted = model.predict(x, verbose=0).argmax(axis=1)
+    assert list(run.predict(Slices(x))) == predicted.tolist()
     loss = model.evaluate(held_out, verbose=0, return_dict=True)["loss"]
     for prefix in ("", "clients."):
         assert run.result[f"{prefix}test_loss"] == pytest.approx(loss, rel=1e-4)

@@ -106,6 +106,20 @@ def assert_same_weights(*runs: Any) -> None:
     torch.testing.assert_close(first, second, rtol=1e-5, atol=1e-6)
 
 
+def test_sites_validate_only_in_the_rounds_of_validate_every(world: World, mine: Any) -> None:
+    options: dict[str, Any] = {
+        "target": "ill",
+        "rounds": 5,
+        "metric": "loss",
+        "validate_every": 2,
+        "quiet": True,
+    }
+    deployed = federated.train("mlp", "visits", **options, **at_hub(world))
+    entries = Reader(deployed.folder, keeps_entries=True).read().entries
+    assert [entry.step for entry in entries if "clients.val_loss" in entry.values] == [2, 4, 5]
+    assert deployed.result["round"] in (1, 3, 4)
+
+
 def tiny_language_model() -> str:
     import tokenizers
     import transformers

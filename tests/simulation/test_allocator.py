@@ -6,7 +6,7 @@ import sys
 
 STEPS = """
 import resource, sys, threading
-from roleml.simulation.actors.allocator import reuse_freed_memory
+from roleml.shared.allocator import reuse_freed_memory
 
 def step():
     activations = [bytearray(b"x") * 1_000_000 for _ in range(20)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -29,6 +30,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
         "named parameters": any(map(_has_optimizer_with_names, models)),
         "validate_every": any("validate_every" in options_of(role) for role in roles),
+        "scores of images": _sums_scores_of_images(roles),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
@@ -54,6 +56,23 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
             if any(options_of(role).get(name) for role in roles):
                 features.append(name)
     return list(dict.fromkeys(features))
+
+
+def _sums_scores_of_images(roles: list[Any]) -> bool:
+    """Return True if a sum has the errors of target images, which earlier sites keep by pixel."""
+    is_summed = any(
+        {"mae", "rmse", "r2"} & set(options_of(role).get("scores") or ())
+        and (class_of(role) == "tester" or "secure-sum" in str(options_of(role).get("updates")))
+        for role in roles
+    )
+    for reading in readings_in(roles) if is_summed else ():
+        shape = value_at(reading, "schema", "shape") or ()
+        outputs = value_at(reading, "schema", "target_pixels") or len(
+            value_at(reading, "schema", "target_mean") or ()
+        )
+        if len(shape) > 1 and outputs >= math.prod(sorted(shape)[-2:]):  # a schema lacks the target's shape
+            return True
+    return False
 
 
 def _has_argument(models: list[Any], classes: tuple[str, ...], name: str) -> bool:

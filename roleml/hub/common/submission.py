@@ -60,6 +60,7 @@ FEATURES = (
     "accumulate",
     "max_grad_norm",
     "validate_every",
+    "scores of images",
     "per_round",
     "enough",
     "at_least",

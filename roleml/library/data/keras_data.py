@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from typing import Any
 
+import numpy as np
+
 from roleml.core.actor import rng_state
 from roleml.library.data.options import DataOptions
 from roleml.library.data.sources import Piece
@@ -33,7 +35,9 @@ class KerasSamples:
         self._batches = batches
         with rng_state.seeded("data"):
             first = batches[0] if _is_py_dataset(batches) else next(batches.as_numpy_iterator())
-        self.batch_size = len(_arrays_in(first)[0])
+        x, *targets = _arrays_in(first)
+        self.batch_size = len(x)
+        self.has_target = bool(targets)
 
     @property
     def is_endless(self) -> bool:
@@ -57,6 +61,14 @@ class KerasSamples:
         for number in count() if self.is_endless else range(batches.num_batches):
             yield batches[number]
         batches.on_epoch_end()
+
+
+def samples_of_batches(batches: Any) -> Any:
+    """Return `KerasSamples`, or one array if the batches end and have no target, as for a prediction."""
+    samples = KerasSamples(batches)
+    if samples.has_target or samples.is_endless:
+        return samples
+    return np.stack([x for (x,) in samples])
 
 
 def is_keras_dataset(data: Any) -> bool:

@@ -29,6 +29,7 @@ from roleml.library.data.workers import Job, Workers
 from roleml.library.floors import floors
 from roleml.library.models.arrays import as_array
 from roleml.library.models.fields import NamedPair
+from roleml.shared.allocator import return_freed_memory
 from roleml.shared.errors import noted, option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.running_passes import add_wait_for_data
@@ -46,6 +47,9 @@ def workers_for(source: Source, indices: Array, options: ReadOptions) -> Workers
         return Workers(options.loader_workers or 0)
     workers: Workers = source.datasets.workers(indices)
     return workers
+
+
+_TRIMMED_FROM_BYTES = 2 << 20
 
 
 class BatchTransform:
@@ -360,6 +364,8 @@ class Batches(DatasetBatchView):
             batches = self.__load_here(index_batches)
         if self.reads_on_demand and not self.workers:
             batches = self.__timed(batches)
+        if self.reads_on_demand:
+            batches = map(_trim_after_large_targets, batches)
         return with_field_names(batches, share)
 
     def __load_in_workers(self, index_batches: list[list[int]]) -> Iterator[Any]:
@@ -428,6 +434,16 @@ def records_in(dataset: Any, index_batches: Sequence[list[int]]) -> Iterator[lis
     if isinstance(dataset, Share):
         return dataset.read_records(index_batches)
     return ([dataset[index] for index in batch] for batch in index_batches)
+
+
+def _trim_after_large_targets(batch: Any) -> Any:
+    """Pass a batch on. If it has large masks, first give freed memory back to the system.
+
+    The tensors of such batches leave gaps in each thread's heap, which add up to many times their size.
+    """
+    if getattr(batch[1], "nbytes", 0) >= _TRIMMED_FROM_BYTES:
+        return_freed_memory()
+    return batch
 
 
 def with_field_names(batches: Iterator[Any], share: Share) -> Iterator[Any]:

@@ -31,6 +31,7 @@ from roleml.library.data.keras_data import (
     has_keras_batches,
     is_keras_dataset,
     refuse_weights_and_several_inputs,
+    samples_of_batches,
     warnings_for_single_pass,
 )
 from roleml.library.data.leaf import is_leaf, read_leaf
@@ -287,7 +288,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
             raise ValueError("the data are a function of the client's number; add 'clients'")
         inner = [Piece(content(number), str(number), part) for number in range(options.clients)]
     elif has_keras_batches(content):
-        inner = [Piece(KerasSamples(content), client, part)]
+        inner = [Piece(samples_of_batches(content), client, part)]
     elif is_stream(content):
         yield piece
         return

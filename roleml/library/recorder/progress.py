@@ -120,11 +120,13 @@ class Progress:
 
     def __str__(self) -> str:
         """Return the progress in one line, as for a log."""
-        last = self.steps[-1].metrics if self.steps else {}
+        measured = next((step for step in reversed(self.steps) if step.metrics), None)
+        last = measured.metrics if measured else {}
         busy = sum(map(attrgetter("busy"), self.members))
         parts = [
             self.position,
             *(f"{name} {value:.4g}" for name, value in list(last.items())[:MOST_METRICS]),
+            f"(of {self.unit} {measured.number:.10g})" if measured and measured is not self.steps[-1] else "",
             "" if self.finished else f"{busy} of {len(self.members)} busy",
             self.simulated,
             clock(self.elapsed_s),

@@ -29,10 +29,10 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
 from roleml.messaging.stats import Sent
 from roleml.runs.defaults import with_defaults
+from roleml.shared.allocator import reuse_freed_memory
 from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.interfaces import Runnable
 from roleml.shared.running_passes import all_passes
-from roleml.simulation.actors.allocator import reuse_freed_memory
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
 from roleml.simulation.actors.idle_models import IdleModels

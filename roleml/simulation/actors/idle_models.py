@@ -30,9 +30,9 @@ from roleml.library.models.bases import Freeable, can_be_put_away
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
+from roleml.shared.allocator import return_freed_memory
 from roleml.shared.interfaces import Runnable
 from roleml.shared.types import is_instance
-from roleml.simulation.actors.allocator import return_freed_memory
 
 logger = logging.getLogger("roleml.simulation")
 
