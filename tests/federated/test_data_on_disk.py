@@ -199,6 +199,15 @@ def test_a_script_without_a_main_guard_spawns_nothing_and_no_worker_outlives_a_k
     assert "read without workers, since each would run the script again" in errors
 
 
+@pytest.mark.slow
+def test_a_script_with_a_main_guard_spawns_its_workers(tmp_path):
+    script = SCRIPT.replace('for method in ("spawn", "fork"):', 'if __name__ == "__main__":')
+    script = script.replace("=method", '="spawn"').replace("return 400", "return 16")
+    (tmp_path / "script.py").write_text(script.replace("sys.stdin.read()", "    print(os.getpid())"))
+    worker, parent = subprocess.check_output([sys.executable, "script.py"]).split()
+    assert worker != parent
+
+
 def test_many_clients_have_few_workers_at_a_time():
     before = children()
     counts = []

@@ -122,10 +122,21 @@ def _usage() -> tuple[float, float]:
     """Return the processor seconds and the megabytes of this process. On Linux, its children count too."""
     seconds = time.process_time()
     nbytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    for child_s, child_bytes in _usage_of_descendants(os.getpid()):
-        seconds = seconds + child_s
-        nbytes = nbytes + child_bytes
+    children = list(_usage_of_descendants(os.getpid()))
+    if children:
+        seconds += sum(child_s for child_s, _ in children)
+        own_bytes = _proportional_bytes(os.getpid()) or nbytes
+        nbytes = max(nbytes, own_bytes + sum(child_bytes for _, child_bytes in children))
     return seconds, nbytes / 1e6
+
+
+def _proportional_bytes(pid: int) -> int | None:
+    """Return a process's share of its resident memory, if known. A loader's workers share most of theirs."""
+    with contextlib.suppress(OSError):
+        for line in Path(f"/proc/{pid}/smaps_rollup").read_bytes().splitlines():
+            if line.startswith(b"Pss:"):
+                return int(line.split()[1]) * 1024
+    return None
 
 
 def _usage_of_descendants(pid: int) -> Iterator[tuple[float, int]]:
@@ -136,6 +147,6 @@ def _usage_of_descendants(pid: int) -> Iterator[tuple[float, int]]:
                 stat = Path(f"/proc/{int(child)}/stat").read_bytes().rpartition(b")")[2].split()
                 yield (
                     (int(stat[11]) + int(stat[12])) / os.sysconf("SC_CLK_TCK"),
-                    int(stat[21]) * resource.getpagesize(),
+                    _proportional_bytes(int(child)) or int(stat[21]) * resource.getpagesize(),
                 )
                 yield from _usage_of_descendants(int(child))

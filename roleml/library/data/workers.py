@@ -134,6 +134,9 @@ class Workers:
                 **{**self.arguments, "multiprocessing_context": method},
             )
             try:
+                if method != "fork" and len(jobs) == 1 and not any(init for _, init in self.datasets):
+                    # a new process takes seconds, and a copy also keeps open files out of the dataset
+                    return map(pickle.loads(pickle.dumps(reading)).read_here, jobs)
                 with rng_state.exclusive():  # a fork inherits the lock of a generator that is drawing
                     return iter(loader)
             except _PICKLING_ERRORS as error:
