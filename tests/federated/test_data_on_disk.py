@@ -259,6 +259,13 @@ def test_whole_scans_keep_the_batch_size_of_their_loader(raw):
     assert run.result["test_accuracy"] == pytest.approx(torch.cat(hits).float().mean().item(), abs=0.01)
 
 
+@pytest.mark.parametrize("height", [4, 4096])
+def test_float_masks_of_different_shapes_are_classes_if_the_task_says_so(height):
+    masks = [torch.arange(float(width)).repeat(height, 1) for width in (2, 3)]
+    data = read(DataLoader([(mask, mask) for mask in masks]), task="classification", test=0, validation=0)
+    assert data.targets.class_counts(data.indices(), 3).tolist() == [2 * height, 2 * height, height]
+
+
 def test_a_test_part_that_does_not_fit_fails_before_the_first_round(tmp_path):
     patches = DataLoader([scan(8)] * 16, batch_size=4)
     with pytest.raises(Exception, match="first batch of the part 'test'"):

@@ -58,10 +58,11 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
 
 def _try_held_out_datasets(data: Data, model: Any) -> None:
     """Read one batch of each dataset for validation or test, and test the model on it, unless it is None."""
+    most = None if data.source.raw else 2  # preprocessed samples all have one shape
     for part in ("validation", "test"):
         if PARTS.index(part) in data.source.parts and data.size(part):
             with rng_state.preserved(), noted(f"this tried the first batch of the part {part!r}"):
-                batches = list(data.first_batch(part))
+                batches = list(data.first_batch(part, most))
                 if model is not None:
                     model.test(batches)
 

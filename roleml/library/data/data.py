@@ -217,10 +217,10 @@ class Data:
                 (self._samples[size],) = first
             return copy.deepcopy(self._samples[size])
 
-    def first_batch(self, part: str) -> Batches:
-        """Return batches that consist of only the first one of "validation" or "test"."""
+    def first_batch(self, part: str, most: int | None = None) -> Batches:
+        """Return batches that consist of only the first one of "validation" or "test", cut to `most`."""
         whole = self.batches(part)
-        first = whole.dataset.subset(np.arange(min(whole.batch_size, len(whole))))
+        first = whole.dataset.subset(np.arange(min(whole.batch_size, len(whole)))[:most])
         return Batches(first, part, self.options, None, 0)
 
     def arrays(self, part: str = "train", client: int | str | None = None) -> tuple[Array, Array]:

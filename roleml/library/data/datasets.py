@@ -323,11 +323,14 @@ class Datasets:
     def raw_labels(self) -> Array | None:
         """Stack the labels of all items into one array, padding integer sequences with -100.
 
-        Return None if the labels are not numbers, or are floating-point arrays of different shapes.
+        Return None if the labels are not numbers, or are floating-point arrays of different shapes, unless
+        the option `task` says that they are classes.
         """
+        are_classes = self._options.task == "classification"
         if self.counts is not None:
             values = np.concatenate(self.labels)
-            return None if values.dtype.kind == "f" and len(self.counts.shapes) > 1 else values
+            is_padded = len(self.counts.shapes) > 1
+            return None if is_padded and values.dtype.kind == "f" and not are_classes else values
         labels = [label for dataset_labels in self.labels for label in dataset_labels]
         if not all(isinstance(value, np.ndarray | Number) for value in labels):
             return None
@@ -336,7 +339,7 @@ class Datasets:
             return None
         if len({value.shape for value in arrays}) == 1:
             return np.stack(arrays)
-        if any(value.dtype.kind == "f" for value in arrays):
+        if any(value.dtype.kind == "f" and (not are_classes or (value % 1).any()) for value in arrays):
             return None
         padded = np.full((len(arrays), max(value.size for value in arrays)), IGNORED)
         for row, value in zip(padded, arrays, strict=True):

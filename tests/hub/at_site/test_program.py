@@ -159,4 +159,7 @@ def test_the_usage_of_a_process_includes_its_children(monkeypatch: pytest.Monkey
     monkeypatch.setattr(activity, "time", SimpleNamespace(process_time=lambda: 1.0))
     monkeypatch.setattr(activity, "resource", Mock(getrusage=lambda _: SimpleNamespace(ru_maxrss=1000)))
     monkeypatch.setattr(activity, "_usage_of_descendants", lambda _: [(2.0, 3_000_000)])
+    monkeypatch.setattr(activity, "_proportional_bytes", lambda _: None)
     assert activity._usage() == (3.0, 4.024)
+    monkeypatch.setattr(activity, "_proportional_bytes", lambda _: 500_000)  # the child shares its pages
+    assert activity._usage() == (3.0, 3.5)
