@@ -17,7 +17,8 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -71,11 +72,16 @@ _here = threading.local()  # its `worker` is that of the current thread
 class waiting:  # noqa: N801  # used like a function, and quicker than one
     """Mark a block in which a job only waits. Others may begin meanwhile. Outside of a pool, do nothing."""
 
-    __slots__ = ("_counted", "_worker")
+    __slots__ = ("_counted", "_lent", "_worker")
 
     def __enter__(self) -> None:
         worker: _Worker | None = getattr(_here, "worker", None)
         self._worker, self._counted = worker, False
+        self._lent: tuple[tuple[Work, Work], ...] = getattr(_here, "lendable", ())
+        if self._lent:
+            _here.lendable = ()
+            for release, _ in reversed(self._lent):
+                release()
         if worker is not None:
             self._counted = worker.pool.pause(worker)
             if worker.when_waiting is not None:
@@ -84,6 +90,23 @@ class waiting:  # noqa: N801  # used like a function, and quicker than one
     def __exit__(self, *_: object) -> None:
         if self._counted and self._worker is not None:
             self._worker.pool.resume(self._worker)
+        if self._lent:
+            _here.lendable = self._lent
+            for _release, acquire in self._lent:
+                acquire()
+
+
+@contextmanager
+def held_unless_waiting(acquire: Work, release: Work) -> Iterator[None]:
+    """Hold a lock within a block, but not in its blocks of `waiting`, since the awaited job may need it."""
+    before = getattr(_here, "lendable", ())
+    acquire()
+    _here.lendable = (*before, (release, acquire))
+    try:
+        yield
+    finally:
+        _here.lendable = before
+        release()
 
 
 class Instant(partial[Any]):

@@ -64,14 +64,12 @@ def test_a_model_that_does_not_fit_is_whole_afterwards() -> None:
     torch.testing.assert_close(model.get_params(), on_cpu.get_params())
 
 
-@pytest.mark.parametrize("architecture", ["server", "gossip"])
-def test_more_batches_and_epochs_do_not_move_the_model_more_often(architecture: str) -> None:
+@pytest.mark.parametrize("kind", [{"architecture": "gossip"}, {"evaluate": lambda *_: {"loss": 1.0}}])
+def test_more_batches_and_epochs_do_not_move_the_model_more_often(kind: dict[str, Any]) -> None:
     def uploaded_models(**options: Any) -> float:
         module = nn.Sequential(nn.Linear(4, 256), nn.Linear(256, 256), nn.Linear(256, 2))
         usage.uploaded_bytes = 0
-        predictions(
-            module, NAME, architecture=architecture, rounds=1, scores=["auc"], separate_actors=True, **options
-        )
+        predictions(module, NAME, rounds=1, scores=["auc"], separate_actors=True, **kind, **options)
         return usage.uploaded_bytes / sum(weight.nbytes for weight in module.parameters())
 
     assert uploaded_models(batch_size=4, epochs=2) < uploaded_models(batch_size=128) + 0.5

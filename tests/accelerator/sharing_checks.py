@@ -200,6 +200,19 @@ def test_float64_inputs_reach_a_device_in_a_type_that_it_has() -> None:
     torch.testing.assert_close(found.weight.cpu(), wanted.weight, atol=TOLERANCE, rtol=0)
 
 
+def test_a_test_does_not_wait_for_a_prefetch_that_needs_its_turn(monkeypatch: Any, caplog: Any) -> None:
+    class Noisy(torch.utils.data.TensorDataset):
+        def __getitem__(self, index: int) -> Any:
+            x, y = super().__getitem__(index)
+            return x + torch.rand(4), y
+
+    monkeypatch.setattr("roleml.library.models.turns.STUCK_S", 0)
+    data = Noisy(torch.tensor(X), torch.tensor(Y))
+    run = federated.train(network(), data, device=NAME, prefetch=2, clients=2, rounds=1)
+    assert run.result["test_loss"] > 0
+    assert "a model waits" not in caplog.text
+
+
 class Plain(SimpleTorchXYModel):
     def build_model(self) -> Any:
         module = network()

@@ -6,6 +6,7 @@ import os
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -16,8 +17,10 @@ from torch import nn
 
 from roleml import federated
 from roleml.core.actor import rng_state
-from roleml.library.models.turns import accelerator_turn
+from roleml.library.models.turns import accelerator_turn, on_device
+from roleml.shared.executors import waiting
 from roleml.simulation.worker_processes import auto
+from tests.actors import DEADLINE_S
 
 X = np.random.default_rng(0).normal(size=(120, 4)).astype(np.float32)
 Y = (X[:, 0] > X[:, 1]).astype(int)
@@ -89,3 +92,21 @@ def test_a_turn_lasts_although_the_process_only_waits_for_its_gpu(monkeypatch: p
         order.append("first")
     other.join()
     assert order == ["first", "second"]
+
+
+def test_a_turn_pauses_while_its_thread_waits_for_another_role() -> None:
+    def take_turn() -> None:
+        with on_device(SimpleNamespace(device="cuda:1")):  # a model class of the user
+            order.append("other")
+
+    order: list[str] = []
+    called, later = (threading.Thread(target=take_turn) for _ in range(2))
+    with accelerator_turn(), accelerator_turn():
+        called.start()
+        with waiting():
+            called.join(DEADLINE_S)
+        later.start()
+        later.join(0.05)
+        order.append("own")
+    later.join()
+    assert order == ["other", "own", "other"]

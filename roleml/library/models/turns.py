@@ -8,11 +8,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.shared.executors import held_unless_waiting
+from roleml.shared.waiting import is_clock_virtual
 
+#: Types of devices whose presence torch can check by itself. Others, such as `xla`, are used as configured.
+ACCELERATORS = ("cuda", "mps", "xpu")
 #: A process looks idle while it waits for an accelerator. So a turn counts as stuck only after this time.
 STUCK_S = 600.0
 #: The attribute in which a torch model on an accelerator has its `Residence`.
@@ -35,7 +39,7 @@ def accelerator_turn() -> AbstractContextManager[object]:
 
     This is the lock of the random generators. Models need both in either order, so two locks could deadlock.
     """
-    return rng_state.exclusive(may_idle_s=STUCK_S)
+    return _turn(STUCK_S)
 
 
 def fit_turn() -> AbstractContextManager[object]:
@@ -44,17 +48,28 @@ def fit_turn() -> AbstractContextManager[object]:
     The function may use global objects, such as a `GradScaler`. A call that only waits, perhaps for another
     client, holds up the others for a few seconds at most: see `rng_state.exclusive`.
     """
-    return rng_state.exclusive()
+    return _turn(0.0)
+
+
+def _turn(may_idle_s: float) -> AbstractContextManager[object]:
+    """Return a turn that pauses while its thread waits for another role, whose model may need a turn too."""
+    if is_clock_virtual():  # one thread runs at a time, until it waits
+        return nullcontext()
+    held = ExitStack()
+    return held_unless_waiting(
+        lambda: held.enter_context(rng_state.exclusive(may_idle_s=may_idle_s)), held.close
+    )
 
 
 def on_device(model: object) -> AbstractContextManager[object]:
     """Return a context in which a torch model is on its accelerator, and has it to itself.
 
     Methods such as `train` and `scores` enter it themselves. Around several such calls, it saves moving the
-    model for each one. For a model on the CPU, or of another framework, it does nothing.
+    model for each one. A user's own class only takes a turn, if its attribute `device` names an accelerator.
     """
     if not has_accelerator(model):
-        return nullcontext()
+        device = getattr(model, "__dict__", {}).get("device")
+        return accelerator_turn() if str(device).startswith(ACCELERATORS) else nullcontext()
     turn: AbstractContextManager[None] = vars(model)[RESIDENCE].turn(model)
     return turn
 

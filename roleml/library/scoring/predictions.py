@@ -18,6 +18,7 @@ from roleml.library.data.counting import count_samples
 from roleml.library.models.arrays import are_distributions, as_array, is_image_shape, one_hot_axis_of
 from roleml.library.models.bases import Scoring
 from roleml.library.models.observed import ObservedBatch
+from roleml.library.models.turns import on_device
 from roleml.library.scoring.tally import Array, Tally
 
 logger = logging.getLogger("roleml.rounds")
@@ -203,12 +204,13 @@ def predictions_of(
         return None
     collector = PredictionCollector(model, scores)
     try:
-        for x, y in data:
-            if not of_images and is_image_shape(as_array(y).shape[1:]):
-                return None
-            collector.add(ObservedBatch(y, partial(model.scores, x)))
-            if collector.has_given_up:
-                return None
+        with on_device(model):
+            for x, y in data:
+                if not of_images and is_image_shape(as_array(y).shape[1:]):
+                    return None
+                collector.add(ObservedBatch(y, partial(model.scores, x)))
+                if collector.has_given_up:
+                    return None
     except MISFITS as error:
         logger.info(_NO_INTERVAL, error)
         return None

@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.library.compat import declared
 from roleml.library.models.observed import Observe, ObservedBatch, is_read_on_demand
+from roleml.library.models.turns import on_device
 from roleml.library.scoring.predictions import PredictionCollector, Predictions, predictions_of
 from roleml.library.scoring.tally import Tally, require_scores
 
@@ -44,13 +45,14 @@ class ScoredTest:
         """Test the model on batches, and return its own metrics. Call this once."""
         observed_test = declared(self.model, "observed_test") if self._observers else None
         metrics: dict[str, Any]
-        if observed_test is None:
-            metrics = self.model.test(data)
-        else:
-            metrics = observed_test(data, self._observe)
-        if self._has_scores and not self._has_observed:
-            for x, y in data:
-                self._observe(ObservedBatch(y, partial(self.model.scores, x)))
+        with on_device(self.model):
+            if observed_test is None:
+                metrics = self.model.test(data)
+            else:
+                metrics = observed_test(data, self._observe)
+            if self._has_scores and not self._has_observed:
+                for x, y in data:
+                    self._observe(ObservedBatch(y, partial(self.model.scores, x)))
         return metrics
 
     def predictions(self, data: Any) -> Predictions | None:

@@ -20,12 +20,9 @@ from torch import nn
 from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
-from roleml.library.models.turns import accelerator_turn, worker_number
+from roleml.library.models.turns import ACCELERATORS, accelerator_turn, worker_number
 
 logger = logging.getLogger("roleml.models")
-
-#: Types of devices whose presence torch can check by itself. Others, such as `xla`, are used as configured.
-ACCELERATORS = ("cuda", "mps", "xpu")
 
 
 def choose_device(device: str | torch.device | None) -> torch.device:
@@ -116,14 +113,15 @@ def using_device(device: torch.device) -> Iterator[None]:
         if is_accelerator(device):
             undo.enter_context(accelerator_turn())
             backend: Any = getattr(torch, device.type, None)
-            if device.index is not None and hasattr(backend, "set_device"):
+            index: int | None = device.index  # torch's annotation lacks None
+            if index is not None and hasattr(backend, "set_device"):
                 if (
                     threading.current_thread() is threading.main_thread()
                     and "ROLEML_WORKER" not in os.environ
                 ):
                     # only the user's thread: selecting a GPU makes CUDA take memory on it
                     undo.callback(backend.set_device, backend.current_device())
-                backend.set_device(device.index)
+                backend.set_device(index)
         yield
 
 
