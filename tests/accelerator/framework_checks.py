@@ -18,6 +18,8 @@ from roleml.library.models.elements import build_model
 from tests.accelerator.checks import X, Y, network, predictions
 from tests.accelerator.sharing_checks import Watch, seen
 from tests.accelerator.target import LAST, NAME, TOLERANCE, allocated_bytes, collect_garbage
+from tests.frameworks import lightning_models
+from tests.frameworks.samples import CLIENTS, train_in_order
 
 TEXTS = [f"{first} {second} {third}" for first in "abc" for second in "abc" for third in "abc"]
 
@@ -59,6 +61,15 @@ def test_lightning_has_the_results_of_the_cpu(algorithm: str) -> None:
     seen.clear()
     found = predictions(Classifier().to(LAST), None, algorithm=algorithm, clients=2)
     assert {each[0] for each in seen} == {LAST}
+    np.testing.assert_allclose(found, wanted, atol=TOLERANCE)
+
+
+@pytest.mark.parametrize("name", ["OwnWarmUp", "FineTuning", "MovingAverage", "CarriesOver"])
+def test_the_objects_of_a_lightning_client_follow_it_to_the_device(name: str) -> None:
+    runs = [
+        train_in_order(getattr(lightning_models, name), device=where, rounds=4) for where in (NAME, "cpu")
+    ]
+    found, wanted = (run.predict_proba(CLIENTS[0][0]) for run in runs)
     np.testing.assert_allclose(found, wanted, atol=TOLERANCE)
 
 
