@@ -83,7 +83,7 @@ def has_keras_batches(data: Any) -> bool:
     if not is_keras_dataset(data):
         return False
     first = next(data.as_numpy_iterator(), None)
-    shapes = [getattr(value, "shape", ()) for value in leaves(first)]
+    shapes: list[Any] = [getattr(value, "shape", ()) for value in leaves(first)]
     if not shapes or not all(shapes) or len({shape[0] for shape in shapes}) > 1:
         return False
     if all(spec.shape[0] is None for spec in leaves(data.element_spec)):
