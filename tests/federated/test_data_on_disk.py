@@ -389,6 +389,17 @@ def test_a_stream_is_trained_on_except_for_its_held_out_items(numbers):
     assert trained == set(range(300)) - tested
 
 
+def test_a_sorted_stream_with_a_length_has_all_classes_in_each_part():
+    class Sized(Stream):
+        def __len__(self):
+            return 600
+
+    data = read([Sized(lambda: [*range(0, 600, 2), *range(1, 600, 2)])], validation=0)
+    trained, tested = (numbers_in(data.batches(part, 0)) for part in ("train", "test"))
+    assert sorted(trained + tested) == list(range(600))
+    assert {number % 2 for number in tested} == {0, 1}
+
+
 def test_a_test_of_all_samples_reads_a_stream_to_its_end():
     assert numbers_in(read([Stream(lambda: range(300))]).batches("all", 0)) == list(range(300))
 

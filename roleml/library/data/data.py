@@ -43,7 +43,7 @@ from roleml.library.data.shown_warnings import not_warning
 from roleml.library.data.site_rules import apply_min_count, require_client
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.stream_batches import StreamBatches
-from roleml.library.data.streams import FIRST_ITEMS, divides_anew
+from roleml.library.data.streams import STORED_ITEMS, divides_anew
 from roleml.library.data.strings import some
 from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
@@ -431,7 +431,7 @@ class Data:
             yield f"the target is read for {self.schema.task}; else set 'task'"
         if datasets.are_streams:
             yield (
-                f"these numbers describe each stream's first {FIRST_ITEMS} items; an epoch reads a stream "
+                f"the numbers are of up to {STORED_ITEMS} items of each stream; an epoch reads a stream "
                 "to its end, so an endless one needs 'local_steps'"
             )
         if not datasets.is_scanned:

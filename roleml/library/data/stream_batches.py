@@ -26,20 +26,20 @@ _SUSPICIOUS_BATCHES = 10_000
 
 
 class _TrainingItems:
-    """The items of one stream, without those of its first items that are for validation or test."""
+    """The items of one stream, without those of its stored items that are for validation or test."""
 
     def __init__(self, share: Share, number: int) -> None:
         """Select the stream with this number among the datasets of a client's `share`."""
         self.number = number
-        first_items = share.datasets.each[number]
-        self._stored = first_items.dataset
+        stored_items = share.datasets.each[number]
+        self._stored = stored_items.dataset
         self.stream = self._stored.stream
-        is_trained = np.isin(share.datasets.offsets[number] + np.arange(len(first_items)), share.indices)
-        self._held_out = set(first_items.indices[~is_trained].tolist())
+        is_trained = np.isin(share.datasets.offsets[number] + np.arange(len(stored_items)), share.indices)
+        self._held_out = {self._stored.places[index] for index in stored_items.indices[~is_trained]}
 
     @cached_property
-    def _hashes(self) -> list[bytes]:
-        return [_hash_of(self._stored[place]) for place in range(len(self._stored))]
+    def _hashes(self) -> dict[int, bytes]:
+        return {place: _hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
 
     def __iter__(self) -> Iterator[Any]:
         """Know a held-out item by its place, and by its content, since a stream may shuffle or repeat."""
@@ -47,12 +47,12 @@ class _TrainingItems:
             yield from (item for item in self.stream if item is not None)
             return
         hashes = self._hashes
-        known = set(hashes)
-        only_held_out = known - {each for place, each in enumerate(hashes) if place not in self._held_out}
+        known = set(hashes.values())
+        only_held_out = known - {each for place, each in hashes.items() if place not in self._held_out}
         has_same_order = True
         for place, item in enumerate(self.stream):
             content = _hash_of(item)
-            if place < len(hashes) and content != hashes[place] and content in known:
+            if place in hashes and content != hashes[place] and content in known:
                 has_same_order = False
             is_held_out = content in only_held_out or (has_same_order and place in self._held_out)
             if item is not None and not is_held_out:
@@ -71,7 +71,7 @@ class StreamBatches(Batches):
     """The batches of a stream, in its own order. Several streams take turns.
 
     The length is the number of samples in the last epoch, or in the last call of `next_batches`. It is the
-    client's weight. Before that, it is the number of the first items that are for training.
+    client's weight. Before that, it is the number of the stored items that are for training.
     """
 
     def __init__(self, share: Share, options: BatchOptions, client: int | None, seed: int) -> None:

@@ -1,4 +1,4 @@
-"""The first items of each client's stream, which stand for it before the training.
+"""Some items of each client's stream, usually the first, which stand for it before the training.
 
 They are an ordinary dataset, from which the guesses and the parts for validation and test come.
 `stream_batches.py` reads the stream itself.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -17,13 +17,16 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.library.data.keras_data import KerasSamples
 from roleml.library.data.options import DataOptions
+from roleml.library.data.partition import generator_of
 from roleml.library.data.sources import Array, Piece, SpooledArray
 from roleml.library.floors import floors
 from roleml.library.models.arrays import is_tensor
 from roleml.shared.errors import option_error
 
 #: the number of items that stand for a stream
-FIRST_ITEMS = 256
+STORED_ITEMS = 256
+#: up to this length, they are drawn from the whole stream, which may be sorted by class
+_LONGEST_SCANNED = 100_000
 #: a stream for validation or test that has no length, and more items or bytes, is taken for endless
 _MOST_TEST_ITEMS = 100_000
 _MOST_TEST_BYTES = 4 << 30
@@ -48,10 +51,12 @@ def divides_anew(options: DataOptions) -> bool:
 class StoredItems:
     """A dataset with items of a stream. Unless they are small, they are in a temporary file."""
 
-    def __init__(self, content: Array, spans: Sequence[tuple[int, int]], stream: Any) -> None:
+    def __init__(self, content: Array, spans: dict[int, tuple[int, int]], stream: Any) -> None:
         self._content = content
-        self._spans = spans
-        #: the training stream that begins with these items; None for validation and test
+        self._spans = list(spans.values())
+        #: the place of each item in the stream
+        self.places = list(spans)
+        #: the training stream that has these items; None for validation and test
         self.stream = stream
 
     def __len__(self) -> int:
@@ -92,17 +97,20 @@ def with_stored_streams(
     known = findings()
     key = ("streams", len(pieces))
     if key not in known:
-        known[key] = _store(pieces)
+        known[key] = _store(pieces, needs_classes=not options.classes)
     return list(known[key])
 
 
-def _store(pieces: Sequence[Piece]) -> list[Piece]:
+def _store(pieces: Sequence[Piece], *, needs_classes: bool) -> list[Piece]:
     """Return the pieces with `StoredItems` in the place of each stream. A loader keeps its settings."""
     streams = {
         at: _without_loader(piece.content) for at, piece in enumerate(pieces) if is_stream(piece.content)
     }
     with SpooledArray() as store:
-        spans = {at: _write_items(stream, pieces[at], store) for at, stream in streams.items()}
+        spans = {
+            at: _write_items(stream, pieces[at], store, needs_classes=needs_classes)
+            for at, stream in streams.items()
+        }
         content = store.array(np.uint8)
     stored = list(pieces)
     for at, stream in streams.items():
@@ -122,17 +130,28 @@ def _without_loader(data: Any) -> Any:
     return data.dataset if hasattr(data, "batch_sampler") else data
 
 
-def _write_items(stream: Any, piece: Piece, store: SpooledArray) -> list[tuple[int, int]]:
-    """Store the first items of a training stream, or all of another one, and return their places."""
+def _chosen_items(stream: Any, *, needs_classes: bool) -> Iterator[tuple[int, Any]]:
+    """Return the items that stand for a training stream, each with its place."""
+    if needs_classes and hasattr(stream, "__len__") and STORED_ITEMS < len(stream) <= _LONGEST_SCANNED:
+        places = {0, *generator_of(0).permutation(np.arange(1, len(stream)))[: STORED_ITEMS - 1].tolist()}
+        return (entry for entry in enumerate(islice(stream, len(stream))) if entry[0] in places)
+    return enumerate(islice(stream, STORED_ITEMS))
+
+
+def _write_items(
+    stream: Any, piece: Piece, store: SpooledArray, *, needs_classes: bool
+) -> dict[int, tuple[int, int]]:
+    """Store some items of a training stream, or all of another one. Return their spans by their places."""
     part = piece.part or "train"
     may_be_endless = part != "train" and not hasattr(stream, "__len__")
-    spans: list[tuple[int, int]] = []
+    spans: dict[int, tuple[int, int]] = {}
     with rng_state.seeded(f"stream {part}"):
-        for item in islice(stream, FIRST_ITEMS if part == "train" else None):
+        items = _chosen_items(stream, needs_classes=needs_classes) if part == "train" else enumerate(stream)
+        for place, item in items:
             file = io.BytesIO()
             _ItemPickler(file, pickle.HIGHEST_PROTOCOL).dump(item)
-            spans.append(store.add(file.getvalue()))
-            is_long = len(spans) > _MOST_TEST_ITEMS or spans[-1][1] - spans[0][0] > _MOST_TEST_BYTES
+            spans[place] = store.add(file.getvalue())
+            is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_TEST_BYTES
             if may_be_endless and is_long:
                 raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
     if not spans:
