@@ -13,10 +13,11 @@ import numpy as np
 import pytest
 import torch
 
-from roleml.experiments.short_form import models as compiler
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.packing import Draft
+from roleml.library.frameworks.keras_models import Keras
+from roleml.library.frameworks.lightning_modules import Lightning
 from roleml.shared import named
 from tests.frameworks.keras_models import keras, numbered
 from tests.frameworks.lightning_models import Classifier
@@ -84,8 +85,8 @@ def test_an_old_site_refuses_the_run(run_released: Any, model: str, framework: s
 def test_a_run_that_began_as_a_plain_module_continues_so(make: Any) -> None:
     """It imitates a1609ed9, which is faster than importing the frameworks in another process."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(compiler, "trains_with_lightning", lambda *_: False)
-        patch.setattr(compiler, "trains_with_keras", lambda *_: False)
+        patch.setattr(Lightning, "recognises", lambda *_: False)
+        patch.setattr(Keras, "recognises", lambda *_: False)
         patch.setattr(named, "_KERAS_NUMBER", "^$")
         train_in_order(make(), rounds=1, checkpoint="state")
         whole = train_in_order(make(), rounds=2)
