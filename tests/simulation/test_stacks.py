@@ -29,13 +29,13 @@ def alone(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[None]:
     monkeypatch.chdir(tmp_path)
     logged_warnings.clear()
     epochs: list[None] = []
-    usual = train._train_epoch
+    usual = train.TrainingSteps
 
     def counted(*arguments: Any) -> Any:
         epochs.append(None)
         return usual(*arguments)
 
-    monkeypatch.setattr(train, "_train_epoch", counted)
+    monkeypatch.setattr(train, "TrainingSteps", counted)
     return epochs
 
 
