@@ -32,6 +32,7 @@ BENCHMARKS: dict[str, list[str]] = {
     "simulation": [],
     "broker": ["--targets"],
     "reading": [],
+    "disk": [],
     "large_model": [],
     "week": [],
 }
