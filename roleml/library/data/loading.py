@@ -204,7 +204,7 @@ class Share:
             subset.y = self.__y[positions]
         return subset
 
-    def read_records(self, index_batches: Sequence[list[int]]) -> Iterator[list[Any]]:
+    def read_records(self, index_batches: Iterable[list[int]]) -> Iterator[list[Any]]:
         """Yield the items of each batch. Each is read alone, since a `collate_fn` may mix records.
 
         Workers get secret seeds: with known ones, a record would decide the random numbers of the next.
@@ -429,7 +429,7 @@ class Batches(DatasetBatchView):
             return share.read(positions)
 
 
-def records_in(dataset: Any, index_batches: Sequence[list[int]]) -> Iterator[list[Any]]:
+def records_in(dataset: Any, index_batches: Iterable[list[int]]) -> Iterator[list[Any]]:
     """Yield the items of each batch of any dataset, for a training that protects records."""
     if isinstance(dataset, Share):
         return dataset.read_records(index_batches)

@@ -94,7 +94,7 @@ def train_privately(
             expected_batch_size=None,
             loss_reduction="sum",
         )
-        batches = [_poisson_sample(size, steps) for _ in range(count or steps)]
+        batches = (_poisson_sample(size, steps) for _ in range(count or steps))
         for chosen in records_in(records, batches):
             check_cancelled()
             count_batch()
