@@ -46,6 +46,6 @@ def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> Non
 
 
 def test_every_kind_of_model_keeps_the_contract(tmp_path: Path) -> None:
-    run_checks("torch", ["contract"], "", tmp_path)
+    run_checks("torch", ["contract", "road"], "", tmp_path)
     if os.environ.get("ROLEML_ALL_TASKS"):
         run_checks("jax", ["contract"], "keras", tmp_path)

@@ -34,8 +34,12 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
     """
     assert description.model is not None
     with not_warning(data.warnings if data else ()):
-        model = build_once(plan, description.model.element)
         method = description.method
+        choice = description.model.choice
+        stand_in = None
+        if method.metric is not None and data is not None:
+            stand_in = choice.framework.stand_in(trial_of(plan), choice.arguments)
+        model = build_once(plan, description.model.element)
         if plan.options.start_from is not None:
             file = model_file(plan.located(plan.options.start_from))
             if output is not None and file.parent.resolve() == output.resolve():
@@ -46,12 +50,11 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
             Algorithm.entries.put(algorithm, Entries.of(model))
             algorithm.travelling(model.get_params())
             if method.metric is not None and data is not None and data.size("validation"):
-                _require_metric(plan, method, model.test(list(data.first_batch("validation"))))
+                _require_metric(plan, method, (stand_in or model).test(list(data.first_batch("validation"))))
             if data is not None and data.source.datasets is not None and not plan.options.script:
                 # the user's own test may need a whole part, as an AUC needs both classes
-                is_plain = (
-                    description.model.element.get("class") == "torch-module" and not plan.options.evaluate
-                )
+                has_own_test = choice.framework.has_own_loop or plan.options.evaluate
+                is_plain = choice.framework.takes_raw_batches and not has_own_test
                 _try_held_out_datasets(data, model if is_plain else None)
     return model
 

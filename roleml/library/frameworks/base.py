@@ -73,6 +73,10 @@ class Framework:
         """Tell whether the wrapper may get a model that was built outside of it: see `Instance`."""
         return True
 
+    def stand_in(self, trial: Trial, arguments: Arguments) -> Any:
+        """Return a wrapper for a test before the run, if the run's own model would copy itself for that."""
+        return None
+
     def alone(self, arguments: Arguments) -> Arguments:
         """Return the arguments of the same model for a client that trains alone, as a baseline does."""
         return arguments

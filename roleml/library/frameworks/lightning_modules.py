@@ -53,6 +53,14 @@ class Lightning(Torch):
             return arguments
         return arguments | scale
 
+    def _throwaway(self, trial: Trial, arguments: Arguments) -> Any:
+        model = super()._throwaway(trial, arguments)
+        model.is_throwaway = True
+        return model
+
+    def stand_in(self, trial: Trial, arguments: Arguments) -> Any:
+        return None if trial.specimen.scratch is None else self._throwaway(trial, arguments)
+
     def _try_batch(self, trial: Trial, arguments: Arguments) -> tuple[Arguments, Any]:
         findings, model = super()._try_batch(trial, arguments)
         data = trial.data

@@ -77,6 +77,8 @@ class LightningModel(ModuleModel):
 
     applies_lr = reads_round = True
     allows_views = False  # its hooks may keep any state, so simulated clients cannot share one module
+    #: True for a model that only serves the trials before a run, which may therefore change it
+    is_throwaway = False
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -177,7 +179,11 @@ class LightningModel(ModuleModel):
             shifted = self._measure_training_step([shifted_batch], [[5.0], [1.0]])
         except FAILURES:  # such as a binary loss, which refuses negative targets
             return False
-        return "loss" in plain and math.isclose(plain["loss"], shifted["loss"], rel_tol=1e-4)
+        is_same = "loss" in plain and math.isclose(plain["loss"], shifted["loss"], rel_tol=1e-4)
+        if not is_same and self._may_try_in_place():  # the first step may have changed the second one
+            self.is_throwaway = False
+            return self.takes_standardised_targets(batch)
+        return is_same
 
     def unwrapped(self) -> nn.Module:
         """Return the trained module, which predicts in the targets' unit, if possible without a wrapper."""
@@ -376,7 +382,7 @@ class LightningModel(ModuleModel):
         It runs on a copy of the module, since it may store something of the held-out samples. `scale`
         converts the outputs that the step gets.
         """
-        network = copy_module(self._network).train()
+        network = (self._network if self._may_try_in_place() else copy_module(self._network)).train()
         metrics = _EpochMetrics()
         hooks: dict[str, Any] = {"validation_step": None, "configure_callbacks": list}
         if self._replacements:
@@ -384,13 +390,21 @@ class LightningModel(ModuleModel):
         hooks |= dict.fromkeys(_HOOKS_THAT_TRAIN, skip)
         hooks["on_train_epoch_end"] = _with_check_of_monitors(network)
         callbacks = {"on_train_batch_start": lambda *_: network.eval(), **metrics.training_callbacks()}
+        if network.automatic_optimization:
+            hooks["optimizer_step"] = lambda epoch, index, optimizer, closure: closure()
         with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
-            if network.automatic_optimization:
-                network.optimizer_step = lambda epoch, index, optimizer, closure: closure()
             with self._converted_outputs(network, scale):
                 trainer.fit(network, _TrainerBatches(data, on_batch=on_batch))
             self._compare_rates(trainer.optimizers)
             return metrics.result(trainer)
+
+    def _may_try_in_place(self) -> bool:
+        """Tell whether a trial needs no copy. Its `Trainer` would keep a module's memory on a GPU."""
+        network = self._network
+        may_change = not network.automatic_optimization or any(
+            overrides_hook(network, it) for it in START_HOOKS
+        )
+        return self.is_throwaway and not may_change and self.device.type == "cpu"
 
     def _compare_rates(self, optimizers: Sequence[Optimizer]) -> None:
         """Warn if the option `lr` is far above the rates of the module's own optimisers."""
