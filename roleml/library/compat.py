@@ -82,10 +82,12 @@ def may_be_edited(cls: type) -> bool:
 def may_use_device_anywhere(cls: type) -> bool:
     """Return True if a torch model has its own constructor, or public methods that the library lacks.
 
-    Such code may expect the module on its accelerator, and runs outside the model's turns.
+    Such code may expect the module on its accelerator, and runs outside the model's turns. So do its own
+    ways to read or load weights, which may keep a copy of them for `train`.
     """
     known = {name for base in cls.__mro__ if not may_be_edited(base) for name in vars(base)}
     known |= {"train", "test", "scores", "compute_gradients", "apply_gradients"}
+    known -= {"get_params", "set_params", "update_params", "state_dict", "load_state_dict"}
     for base in filter(may_be_edited, cls.__mro__):
         for name, member in vars(base).items():
             is_new = name == "__init__" or not (name in known or name.startswith("_"))

@@ -192,12 +192,12 @@ def test_float64_inputs_reach_a_device_in_a_type_that_it_has() -> None:
     rows = [{"first": x.astype(float), "second": np.ones(4), "label": y} for x, y in zip(X, Y, strict=True)]
     module = Pair(4, 2)
     found, wanted = (
-        federated.train(
-            module, torch.utils.data.DataLoader(rows, 16), device=where, clients=2, rounds=1
-        ).model
+        federated.train(module, torch.utils.data.DataLoader(rows, 16), device=where, clients=2, rounds=1)
         for where in (NAME, "cpu")
     )
-    torch.testing.assert_close(found.weight.cpu(), wanted.weight, atol=TOLERANCE, rtol=0)
+    torch.testing.assert_close(found.model.weight.cpu(), wanted.model.weight, atol=TOLERANCE, rtol=0)
+    for metric in ("val_loss", "test_loss"):
+        assert found.result[metric] == pytest.approx(wanted.result[metric], abs=TOLERANCE)
 
 
 def test_a_test_does_not_wait_for_a_prefetch_that_needs_its_turn(monkeypatch: Any, caplog: Any) -> None:
@@ -239,3 +239,18 @@ def test_a_subclass_is_offloaded_unless_its_own_code_may_need_the_device(cls: An
         model = cls(device=NAME)
     assert model.train([]) == {NAME}
     assert {model.device.type, *(each.device.type for each in model.get_params().values())} == {waits_on}
+
+
+def test_a_subclass_can_train_with_a_copy_that_it_has_made_of_new_weights() -> None:
+    class Proximal(Plain):
+        def set_params(self, params: Any) -> None:
+            super().set_params(params)
+            self.start = self.module[0].weight.detach().clone()
+
+        def train(self, data: Any) -> Any:
+            return {"distance": (self.module[0].weight - self.start).norm().item()}
+
+    with offloading_idle_models():
+        model = Proximal(device=NAME)
+    model.set_params(model.get_params())
+    assert model.train([]) == {"distance": 0}

@@ -15,6 +15,8 @@ from roleml.core.actor import rng_state
 
 # transformers would look for kernels on the internet, and knows none for the imitation
 os.environ.update(USE_HUB_KERNELS="0", HF_HUB_OFFLINE="1")
+# cuBLAS would allocate megabytes for each thread, far more than the models whose copies the checks count
+os.environ.update(CUBLAS_WORKSPACE_CONFIG=":0:0", CUBLASLT_WORKSPACE_SIZE="0")
 
 IS_REAL = bool(os.environ.get("ROLEML_TEST_GPU"))
 if not IS_REAL:

@@ -9,7 +9,7 @@ import itertools
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cached_property, partial
 from typing import Any
 
@@ -336,7 +336,8 @@ class KerasModel:
 
     def train(self, data: Iterable[Any], lr: float | None = None, **_: Any) -> dict[str, float]:
         """Train for one epoch, and return the loss and the compiled metrics. `lr` applies to it only."""
-        with self._in_use(), ExitStack() as undo:
+        # `test` takes the two locks in this order, too
+        with nullcontext() if self._fit is None else fit_turn(), self._in_use(), ExitStack() as undo:
             optimizer = self.network.optimizer
             if lr is not None:
                 undo.callback(setattr, optimizer, "learning_rate", values_of([optimizer.learning_rate])[0])
@@ -345,8 +346,7 @@ class KerasModel:
                 mean, deviation = np.array(self._scale, np.float32)
                 data = ((x, (as_array(y) - mean) / deviation) for x, y in data)
             if self._fit is not None:
-                with fit_turn():
-                    return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
+                return _scalar_metrics(self._fit(self.network, self._batches_for_user(data)))
             batches = self._batches_for_keras(data)
             if batches is None:
                 return {}

@@ -180,7 +180,7 @@ class MeanLoss:
     def add(self, loss: float | torch.Tensor, y: torch.Tensor) -> None:
         """Add the loss of a batch, which `criterion` has returned for the labels `y`.
 
-        A tensor on an accelerator is only read by `metrics`, since reading it waits for the device.
+        A tensor on an accelerator is only read by `sums`, since reading it waits for the device.
         """
         weight = self._weight_of(y)
         if not isinstance(loss, torch.Tensor):
@@ -213,18 +213,19 @@ class MeanLoss:
 
     def sums(self) -> tuple[float, float]:
         """Return the weighted sum of the losses, and the sum of the weights."""
-        return self._sum, self._weight
-
-    def metrics(self) -> dict[str, float]:
-        """Return the mean as `loss`, or `{}` without samples."""
         losses = read_numbers([loss for loss, _ in self._unread])
         weights = read_numbers([weight for _, weight in self._unread])
         self._unread.clear()
         for loss, weight in zip(losses, weights, strict=True):
             self._count(loss, weight)
-        if not self._weight:
+        return self._sum, self._weight
+
+    def metrics(self) -> dict[str, float]:
+        """Return the mean as `loss`, or `{}` without samples."""
+        total, weight = self.sums()
+        if not weight:
             return {}
-        return {"loss": self._sum / self._weight}
+        return {"loss": total / weight}
 
 
 def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[int, int]:
