@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
 from roleml.runs.finding import runs_in, shown_path
@@ -133,8 +134,9 @@ class Saved:
                 continue
             if MISSING in values and not _overlaps(names, changed_by_user):
                 continue  # a newer version of a class has another option, which nobody has set
+            name = ".".join(Setting(names, (), None).plain)
             before, after = format_distinctly(values)
-            yield names, f"{'.'.join(Setting(names, (), None).plain)} was {before}, and is {after}"
+            yield names, f"{name} was {before}, and is {after}".replace(LOCAL_STEPS, "local_steps")
 
 
 def keys_of_one_version(before: Any, now: Any) -> list[tuple[str, ...]]:

@@ -22,7 +22,9 @@ from torch.utils.data import DataLoader, Dataset, IterableDataset, get_worker_in
 from roleml import federated
 from roleml.library.data import progress
 from roleml.library.data.baseline import baseline_of
-from roleml.library.data.data import read
+from roleml.library.data.compat import released_test_checksum
+from roleml.library.data.data import Data, read
+from roleml.library.data.reader_choice import open_source
 from roleml.library.floors import FLOORS, LOADER_WORKERS
 from roleml.shared.named import as_named
 
@@ -389,12 +391,18 @@ def test_a_stream_is_trained_on_except_for_its_held_out_items(numbers):
     assert trained == set(range(300)) - tested
 
 
-def test_a_sorted_stream_with_a_length_has_all_classes_in_each_part():
-    class Sized(Stream):
-        def __len__(self):
-            return 600
+class Sized(Stream):
+    def __len__(self):
+        return len(self.numbers())
 
-    data = read([Sized(lambda: [*range(0, 600, 2), *range(1, 600, 2)])], validation=0)
+
+def test_the_scan_of_a_stream_finds_a_class_with_one_item():
+    assert read([Sized(lambda: [0] * 5000 + [1])]).schema.classes == ["0", "1"]
+
+
+@pytest.mark.parametrize("kind", [Stream, Sized])
+def test_a_sorted_stream_has_all_classes_in_each_part(kind):
+    data = read([kind(lambda: [*range(0, 600, 2), *range(1, 600, 2)])], validation=0)
     trained, tested = (numbers_in(data.batches(part, 0)) for part in ("train", "test"))
     assert sorted(trained + tested) == list(range(600))
     assert {number % 2 for number in tested} == {0, 1}
@@ -420,7 +428,51 @@ def test_streams_are_refused_where_a_rule_cannot_hold(tmp_path, monkeypatch):
         weights(streams, epsilon=8, of="records", local_steps=2)
     with pytest.raises(ValueError, match="cannot be divided"):
         read(streams, alpha=1, clients=2)
-    (tmp_path / "floors.json").write_text('{"active": true, "min_count": 5}')
+    (tmp_path / "floors.json").write_text('{"active": true, "min_count": 5, "least_rows": 5}')
     monkeypatch.setenv(FLOORS, str(tmp_path / "floors.json"))
     with pytest.raises(ValueError, match="'min_count' cannot count"):
         read(streams)
+    counted = read([Sized(lambda: [*range(0, 600, 2), 1])], validation=0, test=0)
+    assert sorted(numbers_in(counted.batches("train", 0))) == list(range(0, 600, 2))
+
+
+@pytest.mark.parametrize("options", [{}, {"loader_workers": 1}, {"epsilon": 8, "of": "records"}])
+def test_items_that_are_none_are_skipped_without_a_scan(options):
+    present = [0, 2, 3, *range(8, 24)]
+    dataset = Made(24, lambda index: numbered(index) if index in present else None)
+    reading = {"classes": [0, 1], "test": dataset, "validation": 0, "batch_size": 4, "clients": 2}
+    assert sorted(numbers_in(read(dataset, **reading).batches())) == present
+    run = federated.train(net(0), dataset, **reading, **options, rounds=1, quiet=True)
+    x, y = torch.utils.data.default_collate(list(map(numbered, present)))
+    assert run.result["loss"] == pytest.approx(nn.functional.cross_entropy(run.model(x), y).item())
+
+
+def test_a_module_with_flat_outputs_learns_a_large_target_standardised():
+    learnt = []
+    for shape in ((64, 64), (4096,)):
+        dataset = Made(8, lambda index, shape=shape: (noise(index, 4), 500 + noise(index, *shape)))
+        torch.manual_seed(0)
+        learnt.append(weights(dataset, nn.Linear(4, 4096), clients=2, test=0, rounds=1))
+    np.testing.assert_allclose(*learnt, atol=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("make", "options"),
+    [
+        (plain, {"classes": [0, 1]}),
+        (lambda index: scan(8), {}),
+        (lambda index: scan(8 + index), {"raw": True}),
+    ],
+)
+def test_the_test_part_of_a_model_that_had_whole_labels_is_recognised(make, options):
+    dataset = Made(6, make)
+    data = read(dataset, test=Made(5, make), validation=0, **options)
+    whole = Data("whole", open_source(dataset, data.options, loads_as_released=True), data.options)
+    assert released_test_checksum(data) == whole.test_checksum != data.test_checksum
+
+
+@pytest.mark.parametrize("steps", [3, None])
+def test_a_refused_resume_names_local_steps_as_the_user_writes_it(steps):
+    weights(Made(8, plain), clients=2, local_steps=2, rounds=1, checkpoint="saved")
+    with pytest.raises(Exception, match=r"\blocal_steps( was|:) 2"):
+        weights(Made(8, plain), clients=2, local_steps=steps, checkpoint="saved", resume=True)

@@ -222,7 +222,10 @@ class Plan(PlanOptions):
             return False
         earlier = self.earlier
         if earlier.test_checksum is not None:
-            return earlier.test_checksum != self.data.test_checksum
+            from roleml.library.data.compat import released_test_checksum  # needs NumPy
+
+            saved = earlier.test_checksum
+            return saved != self.data.test_checksum and saved != released_test_checksum(self.data)
         # earlier versions saved no checksum
         has_same_scales = self.reading.get("schema") == self.given.get("schema")
         return not has_same_scales or earlier.schema.samples != self.data.size("train")

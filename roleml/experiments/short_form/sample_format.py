@@ -49,11 +49,15 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     if plan.is_raw:  # a site must not guess again, since its items may happen to have equal shapes
         layout = data.source.datasets.layout
         options |= {"raw": True, "columns": list(layout.columns), "target": list(layout.target) or False}
+    schema = data.schema
     module_arguments = None
     if plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
         with not_warning(data.warnings):
-            module_arguments = _trial_results(rehearsed_model(plan).arguments, plan)
-    return SampleFormat(data.schema.for_sites().to_dict(), options, module_arguments)
+            arguments = rehearsed_model(plan).arguments
+            module_arguments = _trial_results(arguments, plan)
+        if schema.target_pixels and arguments.get("scale"):
+            schema = data.schema_with_target_scale
+    return SampleFormat(schema.for_sites().to_dict(), options, module_arguments)
 
 
 def format_of_stored_model(plan: Plan) -> SampleFormat | None:

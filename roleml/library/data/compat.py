@@ -13,10 +13,13 @@ That version also ignored a loader's workers, kept all targets, and read each st
 
 from __future__ import annotations
 
+import hashlib
 import logging
+import math
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -29,9 +32,12 @@ from roleml.library.data.divisions import error_of_division
 from roleml.library.data.held_out_clients import held_out_paths
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.library.data.parts import Parts
-from roleml.library.data.sources import Array, Piece
+from roleml.library.data.sources import Array, Piece, Source, blocks
 from roleml.library.data.strings import key_of
 from roleml.library.data.tables.source import TableSource, is_pandas_index
+from roleml.library.data.workers import Job
+from roleml.library.models.arrays import as_array
+from roleml.library.models.fields import IGNORED
 from roleml.shared.named import with_objects
 
 logger = logging.getLogger("roleml.data")
@@ -131,6 +137,26 @@ def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] |
         if LOADS_AS_RELEASED in read_configured(reading).decisions:
             return {LOADS_AS_RELEASED: True}
     return {}
+
+
+def released_test_checksum(data: Data) -> str:
+    """Return the `test_checksum` of 8cd27e4, which had all labels in memory. This reads up to 1,000 items."""
+    if data.targets.are_whole or data.source.is_streamed:
+        return data.test_checksum
+    rows = data.indices("test")
+    jobs = [Job(index, "data") for index in blocks(rows[:: max(1, len(rows) // 500)], 1)]
+    digest = hashlib.sha256(str(len(rows)).encode())
+    for label in data.source.datasets.workers(rows).map(partial(_flat_label, data.source), jobs):
+        padding = max(0, math.prod(data.targets.shape) - len(label))
+        digest.update(np.pad(label.astype(float), (0, padding), constant_values=IGNORED).tobytes())
+    digest.update(rows.astype(np.int64).tobytes())
+    return digest.hexdigest()[:16]
+
+
+def _flat_label(source: Source, index: Array) -> Array:
+    """Read the label of one item, as its dataset gives it."""
+    read = source.take_pairs or source.datasets.batch
+    return as_array(read(index)[1]).ravel()
 
 
 def decisions_of_refused_division(reading: Mapping[str, Any]) -> dict[str, Any]:

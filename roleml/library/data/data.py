@@ -43,7 +43,7 @@ from roleml.library.data.shown_warnings import not_warning
 from roleml.library.data.site_rules import apply_min_count, require_client
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.stream_batches import StreamBatches
-from roleml.library.data.streams import STORED_ITEMS, divides_anew
+from roleml.library.data.streams import divides_anew
 from roleml.library.data.strings import some
 from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
@@ -184,6 +184,13 @@ class Data:
             return np.empty((0, *targets.shape), targets.y.dtype)
         jobs = [Job(block, f"item {block[0]}") for block in blocks(indices, self.options.batch_size)]
         return np.concatenate(list(self.source.datasets.workers(indices).map(self._read_labels, jobs)))
+
+    @cached_property
+    def schema_with_target_scale(self) -> Schema:
+        """The schema with a mean and a deviation for each of its `target_pixels`. This reads the targets."""
+        rows = (self.labels(block).reshape(len(block), -1) for block in blocks(self.indices("train"), 256))
+        _, mean, std = moments(rows)
+        return replace(self.schema, target_mean=mean, target_std=std, target_pixels=0)
 
     def _read_labels(self, indices: Array) -> Array:
         if self.source.take_pairs is None:
@@ -431,7 +438,7 @@ class Data:
             yield f"the target is read for {self.schema.task}; else set 'task'"
         if datasets.are_streams:
             yield (
-                f"the numbers are of up to {STORED_ITEMS} items of each stream; an epoch reads a stream "
+                "the numbers are of some items of each stream; an epoch reads a stream "
                 "to its end, so an endless one needs 'local_steps'"
             )
         if not datasets.is_scanned:
@@ -477,7 +484,7 @@ class Data:
         if isinstance(source, TableSource):
             return replace(schema, inputs=describe_input_columns(source, train, self.options))
         if self.options.normalize and source.noun != "texts" and not source.raw:
-            samples = map(BatchTransform(schema, "test", self.options), self._in_blocks(train))
+            samples = map(BatchTransform(schema, "test", self.options), filter(len, self._in_blocks(train)))
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
             schema = replace(schema, mean=mean, std=std)
         return schema

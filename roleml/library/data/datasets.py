@@ -35,6 +35,13 @@ from roleml.shared.errors import option_error
 _SCANNED_AT_ONCE = 16
 
 
+class MissingItemError(ValueError):
+    """An item is None, and no scan has left it out."""
+
+    def __str__(self) -> str:
+        return "an item of the dataset is None; remove 'classes', so that a scan leaves such items out"
+
+
 @dataclass(frozen=True)
 class ScanRules:
     """The rules for scanning datasets, which follow from the whole run."""
@@ -247,9 +254,7 @@ class Datasets:
         """Read the items at `positions` of one dataset, and return `(inputs, labels)`."""
         items = self.each[dataset_index].read(positions.tolist())
         if not self.is_scanned and any(item is None for item in items):
-            raise option_error(
-                "classes", "spares the scan that leaves out items that are None; remove it, or these items"
-            )
+            raise MissingItemError
         return self.pairs_of(dataset_index, items)
 
     def pairs_of(self, dataset_index: int, items: list[Any]) -> tuple[Any, list[Any]]:

@@ -9,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -20,6 +20,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.batches import combine, sampler_for
+from roleml.library.data.datasets import MissingItemError
 from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
 from roleml.library.data.options import BatchOptions, ReadOptions, listed
 from roleml.library.data.schema import Schema
@@ -39,6 +40,11 @@ logger = logging.getLogger("roleml.data")
 
 #: A larger array leaves a worker through shared memory, which is faster than a pipe.
 _SHARED_FROM_BYTES = 1 << 16
+#: After a batch with larger targets, freed memory goes back to the system.
+_TRIMMED_FROM_BYTES = 2 << 20
+_SKIPS_ITEMS = (
+    "the items that are None are skipped, but count for a client's size; remove 'classes' to find them first"
+)
 
 
 def workers_for(source: Source, indices: Array, options: ReadOptions) -> Workers:
@@ -47,9 +53,6 @@ def workers_for(source: Source, indices: Array, options: ReadOptions) -> Workers
         return Workers(options.loader_workers or 0)
     workers: Workers = source.datasets.workers(indices)
     return workers
-
-
-_TRIMMED_FROM_BYTES = 2 << 20
 
 
 class BatchTransform:
@@ -183,7 +186,10 @@ class Share:
             raise TypeError("the samples of a stream have no index; iterate over its batches")
         if self.is_raw:
             return self.datasets.items(self.indices[[index]])[0]
-        x, y = self.finish.pair(*self.read([index]))
+        x, y = self.read([index])
+        if not len(y):
+            raise MissingItemError
+        x, y = self.finish.pair(x, y)
         return x[0], y[0]
 
     def read(self, positions: Sequence[int] | Array) -> tuple[Array, Array]:
@@ -194,6 +200,8 @@ class Share:
         if self.datasets is None or self.data.source.take_pairs is None:
             return self._take(indices), self.y[positions]
         x, labels = self.data.source.take_pairs(indices)
+        if len(labels) < len(indices) and not self.datasets.is_scanned and not self.requested_workers().count:
+            warn_once(logger, _SKIPS_ITEMS)
         return x, self.data.targets.encode_again(indices, labels)
 
     def subset(self, positions: Array) -> Share:
@@ -215,7 +223,11 @@ class Share:
         return workers.map(self.__items, [Job(batch, secrets.token_hex()) for batch in index_batches])
 
     def __items(self, positions: list[int]) -> list[Any]:
-        return [self[position] for position in positions]
+        items = []
+        for position in positions:
+            with suppress(MissingItemError):
+                items.append(self[position])
+        return items
 
     def requested_workers(self) -> Workers:
         """Return the workers that the user has requested for these samples."""
@@ -384,7 +396,7 @@ class Batches(DatasetBatchView):
         batches = workers.map(partial(_read_in_worker, share, transforms=transforms), jobs)
         if share.is_raw:
             return map(share.datasets.layout.split, batches, map(len, index_batches))
-        pairs = ((as_array(x), as_array(y)) for x, y in batches)
+        pairs = _received_pairs(batches, index_batches, is_scanned=share.data.source.is_scanned)
         if transforms:
             return pairs
         return (share.finish.pair(x, y) for x, y in pairs)
@@ -406,7 +418,7 @@ class Batches(DatasetBatchView):
         if share.is_raw:
             return read
         # transforms draw from the generator of torch, as dropout does, so they run in the model's thread
-        return (share.finish.pair(x, y) for x, y in read)
+        return (share.finish.pair(x, y) for x, y in read if len(y))
 
     def __timed(self, batches: Iterator[Any]) -> Iterator[Any]:
         """Yield the batches, and count the time until each one arrives."""
@@ -461,7 +473,7 @@ def _read_in_worker(share: Share, positions: list[int], *, transforms: bool) -> 
     if share.is_raw:
         return share.datasets.collated(share.indices[positions])
     pair = share.read(positions)
-    if transforms:
+    if transforms and len(pair[1]):
         pair = share.finish.pair(*pair)
     return [
         torch.from_numpy(np.require(array, requirements=["C", "W"]))
@@ -469,6 +481,17 @@ def _read_in_worker(share: Share, positions: list[int], *, transforms: bool) -> 
         else array
         for array in pair
     ]
+
+
+def _received_pairs(
+    batches: Iterator[Any], index_batches: list[list[int]], *, is_scanned: bool
+) -> Iterator[tuple[Array, Array]]:
+    """Yield the workers' batches as arrays, except for those whose items were all None."""
+    for (x, y), positions in zip(batches, index_batches, strict=True):
+        if len(y) < len(positions) and not is_scanned:
+            warn_once(logger, _SKIPS_ITEMS)
+        if len(y):
+            yield as_array(x), as_array(y)
 
 
 class FirstBatch:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -12,7 +13,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.dataset_items import FieldLayout, fields_of, is_array
-from roleml.library.data.datasets import Datasets, ScanRules
+from roleml.library.data.datasets import Datasets, MissingItemError, ScanRules
 from roleml.library.data.options import ReadOptions, listed
 from roleml.library.data.scans import label_without_tensor
 from roleml.library.data.sources import Array, Piece, Source, SpooledArray, blocks
@@ -190,6 +191,20 @@ class _JoinedSamples:
         return x, self.labels[self.offsets[set_index] + positions]
 
 
+class _UnscannedSamples(_JoinedSamples):
+    """Samples whose batches lack the items that turn out to be None, and so may be empty."""
+
+    def _gather(self, indices: Array, read: Callable[[int, Array], tuple[Array, ...]]) -> list[Array]:
+        with suppress(MissingItemError):
+            return super()._gather(indices, read)
+        first = super()._gather(np.zeros(1, int), read)  # if it were None, all items would be scanned
+        present = [[array[:0] for array in first]]
+        for index in blocks(indices, 1):
+            with suppress(MissingItemError):
+                present.append(super()._gather(index, read))
+        return [np.concatenate(arrays) for arrays in zip(*present, strict=True)]
+
+
 def stack_pairs(x: Any, y: Any, classes: list[str] | None, options: ReadOptions) -> tuple[Array, Array]:
     """Return the inputs and the labels of some items as two arrays."""
     return _stack_samples(x, options), _as_label_array(y, classes)
@@ -207,7 +222,8 @@ def _concatenate_samples(
     non_empty = [each for each in sample_sets if each.size]
     if not non_empty:
         raise ValueError("the data have no samples")
-    joined = _JoinedSamples(sample_sets, options)
+    join = _JoinedSamples if datasets is None or datasets.is_scanned else _UnscannedSamples
+    joined = join(sample_sets, options)
     first_indices = joined.offsets[:-1][np.array(sizes) > 0]
     if datasets is None:
         first = joined.first_sample(first_indices)

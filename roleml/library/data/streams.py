@@ -7,26 +7,36 @@ They are an ordinary dataset, from which the guesses and the parts for validatio
 from __future__ import annotations
 
 import io
+import logging
 import pickle
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+import random
+from collections.abc import Callable, Sequence
+from itertools import groupby, islice
 from typing import Any
 
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.logs import warn_once
+from roleml.library.data.dataset_items import fields_of
 from roleml.library.data.keras_data import KerasSamples
-from roleml.library.data.options import DataOptions
-from roleml.library.data.partition import generator_of
+from roleml.library.data.options import DataOptions, listed
+from roleml.library.data.progress import ScanProgress
+from roleml.library.data.scans import label_without_tensor
 from roleml.library.data.sources import Array, Piece, SpooledArray
 from roleml.library.floors import floors
 from roleml.library.models.arrays import is_tensor
+from roleml.library.models.fields import LABELS
 from roleml.shared.errors import option_error
+
+logger = logging.getLogger("roleml.data")
 
 #: the number of items that stand for a stream
 STORED_ITEMS = 256
 #: up to this length, they are drawn from the whole stream, which may be sorted by class
 _LONGEST_SCANNED = 100_000
+#: the first item of so many classes is stored in any case
+_MOST_CLASSES = 1000
 #: a stream for validation or test that has no length, and more items or bytes, is taken for endless
 _MOST_TEST_ITEMS = 100_000
 _MOST_TEST_BYTES = 4 << 30
@@ -72,7 +82,7 @@ def with_stored_streams(
 ) -> list[Piece]:
     """Replace each stream by its `StoredItems`, if each client has its own stream.
 
-    Other streams stay as they are: they have to be divided, and so are read to their end.
+    Other streams stay as they are: they have to be divided or counted, and so are read to their end.
 
     Raises:
         ValueError: an option or a site's rule does not work with streams.
@@ -87,6 +97,8 @@ def with_stored_streams(
             return pieces
         raise ValueError("a stream cannot be divided or mixed with other data; give each client one stream")
     if floors().min_count > 1:
+        if all(hasattr(_without_loader(piece.content), "__len__") for piece in streams):
+            return pieces
         raise ValueError(
             "its rule 'min_count' cannot count the rows of a stream; use a dataset with an index"
         )
@@ -97,20 +109,17 @@ def with_stored_streams(
     known = findings()
     key = ("streams", len(pieces))
     if key not in known:
-        known[key] = _store(pieces, needs_classes=not options.classes)
+        known[key] = _store(pieces, options)
     return list(known[key])
 
 
-def _store(pieces: Sequence[Piece], *, needs_classes: bool) -> list[Piece]:
+def _store(pieces: Sequence[Piece], options: DataOptions) -> list[Piece]:
     """Return the pieces with `StoredItems` in the place of each stream. A loader keeps its settings."""
     streams = {
         at: _without_loader(piece.content) for at, piece in enumerate(pieces) if is_stream(piece.content)
     }
     with SpooledArray() as store:
-        spans = {
-            at: _write_items(stream, pieces[at], store, needs_classes=needs_classes)
-            for at, stream in streams.items()
-        }
+        spans = {at: _write_items(stream, pieces[at], store, options) for at, stream in streams.items()}
         content = store.array(np.uint8)
     stored = list(pieces)
     for at, stream in streams.items():
@@ -130,30 +139,87 @@ def _without_loader(data: Any) -> Any:
     return data.dataset if hasattr(data, "batch_sampler") else data
 
 
-def _chosen_items(stream: Any, *, needs_classes: bool) -> Iterator[tuple[int, Any]]:
-    """Return the items that stand for a training stream, each with its place."""
-    if needs_classes and hasattr(stream, "__len__") and STORED_ITEMS < len(stream) <= _LONGEST_SCANNED:
-        places = {0, *generator_of(0).permutation(np.arange(1, len(stream)))[: STORED_ITEMS - 1].tolist()}
-        return (entry for entry in enumerate(islice(stream, len(stream))) if entry[0] in places)
-    return enumerate(islice(stream, STORED_ITEMS))
+def _write_item(item: Any, store: SpooledArray) -> tuple[int, int]:
+    file = io.BytesIO()
+    _ItemPickler(file, pickle.HIGHEST_PROTOCOL).dump(item)
+    return store.add(file.getvalue())
+
+
+def _class_of(item: Any, options: DataOptions) -> Any:
+    """Return the label of an item if it may be a class, and else None."""
+    fields = fields_of(item)
+    if len(fields) < 2 or options.task not in (None, "classification"):
+        return None
+    key = next(key for key in (*listed(options.target), *LABELS, *reversed(fields)) if key in fields)
+    if getattr(fields[key], "shape", ()):
+        return None
+    label = label_without_tensor(fields[key])
+    is_class = isinstance(label, int | str) or (isinstance(label, float) and label.is_integer())
+    return label if is_class else None
+
+
+def _seem_sorted(classes: list[Any]) -> bool:
+    """Return True if these labels repeat, and equal ones stand together."""
+    runs = [label for label, _ in groupby(classes)]
+    return None not in runs and len(runs) == len(set(runs)) <= len(classes) // 2
+
+
+def _scanned_length(stream: Any, first_classes: list[Any]) -> int:
+    """Return how far a stream that begins with these classes is read, to find the others."""
+    seems_sorted = _seem_sorted(first_classes)
+    if hasattr(stream, "__len__") and (seems_sorted or len(stream) <= _LONGEST_SCANNED):
+        return len(stream)
+    return _LONGEST_SCANNED if seems_sorted else 0
+
+
+def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> dict[int, tuple[int, int]]:
+    """Store a stream's first items. If it is scanned, store a random sample and each class's first item."""
+    items = enumerate(stream)
+    spans = {}
+    classes = []
+    for place, item in islice(items, STORED_ITEMS):
+        spans[place] = _write_item(item, store)
+        classes.append(_class_of(item, options))
+    if options.classes or len(spans) < STORED_ITEMS:
+        return spans
+    further = max(0, _scanned_length(stream, classes) - STORED_ITEMS)
+    progress = ScanProgress(further, "items at most")
+    generator = random.Random(0)
+    drawn = list(spans)
+    first_places = {label: classes.index(label) for label in classes}
+    for place, item in islice(items, further):
+        label = _class_of(item, options)
+        slot = generator.randint(0, place)  # reservoir sampling
+        if label not in first_places and len(first_places) < _MOST_CLASSES:
+            first_places[label] = place
+            spans[place] = _write_item(item, store)
+        elif slot < STORED_ITEMS:
+            drawn[slot] = place
+            spans[place] = _write_item(item, store)
+        progress.add(1)
+    if len(first_places) > 1 and _seem_sorted(classes):
+        warn_once(logger, "a stream seems sorted by class, and is trained on in that order; shuffle it")
+    return {place: spans[place] for place in sorted({*drawn, *first_places.values()})}
+
+
+def _write_all(stream: Any, part: str, store: SpooledArray) -> dict[int, tuple[int, int]]:
+    """Store a stream for validation or test. Raise ValueError if it seems endless."""
+    spans = {}
+    for place, item in enumerate(stream):
+        spans[place] = _write_item(item, store)
+        is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_TEST_BYTES
+        if is_long and not hasattr(stream, "__len__"):
+            raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
+    return spans
 
 
 def _write_items(
-    stream: Any, piece: Piece, store: SpooledArray, *, needs_classes: bool
+    stream: Any, piece: Piece, store: SpooledArray, options: DataOptions
 ) -> dict[int, tuple[int, int]]:
     """Store some items of a training stream, or all of another one. Return their spans by their places."""
     part = piece.part or "train"
-    may_be_endless = part != "train" and not hasattr(stream, "__len__")
-    spans: dict[int, tuple[int, int]] = {}
     with rng_state.seeded(f"stream {part}"):
-        items = _chosen_items(stream, needs_classes=needs_classes) if part == "train" else enumerate(stream)
-        for place, item in items:
-            file = io.BytesIO()
-            _ItemPickler(file, pickle.HIGHEST_PROTOCOL).dump(item)
-            spans[place] = store.add(file.getvalue())
-            is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_TEST_BYTES
-            if may_be_endless and is_long:
-                raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
+        spans = _write_sample(stream, store, options) if part == "train" else _write_all(stream, part, store)
     if not spans:
         raise ValueError(
             f"a stream for the part {part!r} has no items; let its __iter__ begin anew each time"

@@ -174,6 +174,8 @@ class Targets:
 
     def encode(self, labels: Array) -> Array:
         """Encode the labels of a batch. Raise ValueError if one is not among the classes."""
+        if not len(labels):
+            return self.y[:0]
         if labels.shape[1:] == (1,):
             labels = labels[:, 0]
         if self.task != "classification":

@@ -65,6 +65,15 @@ def scale_argument(trial: Trial, *, is_torch_module: bool) -> Arguments:
     return {} if scale is None else {"scale": scale}
 
 
+def lacks_scale_of_pixels(trial: Trial) -> bool:
+    """Return True if the target would get a new scale, but is so large that the schema has none."""
+    wanted = trial.options.scale_target
+    if not trial.schema.target_pixels or wanted is False or custom_training_option(trial) or trial.is_raw:
+        return False
+    inherits_scale = trial.earlier is not None and trial.earlier.task == "regression"
+    return not inherits_scale and bool(wanted or "scale" not in trial.stored)
+
+
 def may_guess_from_outputs(trial: Trial) -> bool:
     """Return True if a model's outputs may decide whether the regression target is standardised.
 

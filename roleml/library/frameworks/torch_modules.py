@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -15,6 +16,7 @@ from roleml.library.frameworks.remarks import label_warnings
 from roleml.library.frameworks.specimens import Instance
 from roleml.library.frameworks.stored_code import is_plain_name
 from roleml.library.frameworks.target_scaling import (
+    lacks_scale_of_pixels,
     may_guess_from_outputs,
     scale_argument,
 )
@@ -255,6 +257,8 @@ def _scratch_module(trial: Trial) -> Instance:
 
 def _scale_arguments(trial: Trial, tried: Callable[[], Any]) -> Arguments:
     """Return the argument `scale` for a regression, unless the module has the target's unit already."""
+    if trial.data is not None and lacks_scale_of_pixels(trial) and tried().can_scale_target:
+        trial = replace(trial, schema=trial.data.schema_with_target_scale)
     scale = scale_argument(trial, is_torch_module=True)
     if not scale or _is_rescaled(trial.specimen.example):
         return scale
