@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.short_form.architecture import (
@@ -53,10 +53,6 @@ from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
-
-if TYPE_CHECKING:
-    pass
-
 
 Config = dict[str, Any]
 

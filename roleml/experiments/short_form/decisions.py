@@ -356,6 +356,8 @@ def _read_file(file: Path) -> Decisions:
     try:
         content = dict(json.loads(file.read_text(encoding="utf-8")))
         if content.pop("format") == FORMAT:
+            if content.keys() - _STORED_FIELDS:
+                raise ValueError("it has a field that no run stores")
             return Decisions(**content)
     except (KeyError, TypeError, ValueError) as error:
         raise CommandError(

@@ -6,18 +6,12 @@ import os
 import shlex
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from roleml.experiments.short_form.architecture import (
-    architecture_of,
-)
+from roleml.experiments.short_form.architecture import architecture_of
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.decisions import Decisions
-from roleml.experiments.short_form.methods import (
-    method_of,
-    record_options,
-    refuse_unused_training_options,
-)
+from roleml.experiments.short_form.methods import method_of, record_options, refuse_unused_training_options
 from roleml.experiments.short_form.models import build_once, rehearsed_model
 from roleml.experiments.short_form.options import run_section
 from roleml.experiments.short_form.plan import Plan
@@ -27,9 +21,6 @@ from roleml.library.data.data import not_warning
 from roleml.library.models.files import model_file
 from roleml.shared.errors import option_error
 from roleml.shared.launchers import launcher_command
-
-if TYPE_CHECKING:
-    pass
 
 
 def choose_batches(plan: Plan, decisions: Decisions, *, tries: bool) -> Plan:

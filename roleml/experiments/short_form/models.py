@@ -11,13 +11,12 @@ from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.schedules import base_rate
 from roleml.library.algorithms import make_algorithm
 from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.own_classes import OwnClass
 from roleml.library.frameworks.table import ModelChoice, all_frameworks, framework_of
 from roleml.library.frameworks.trial import TRAINING_OPTIONS, Arguments, ModelOptions, Rounds, Trial
 from roleml.library.models.bases import TrainableModel
 from roleml.library.models.files import model_file
-from roleml.library.models.frameworks import (
-    is_of_unsupported_framework,
-)
+from roleml.library.models.frameworks import is_of_unsupported_framework
 from roleml.library.models.name_advice import model_name_advice
 from roleml.names import SHORT_NAMES
 from roleml.shared.errors import option_error
@@ -52,9 +51,9 @@ def choose_model(plan: Plan) -> ModelChoice:
 def rehearsed_model(plan: Plan) -> ModelChoice:
     """Return `choose_model`, completed by a short training. Call it once the batches have their format."""
     model = choose_model(plan)
-    return ModelChoice(
-        model.wrapper, model.arguments | model.framework.rehearse(trial_of(plan), model.arguments)
-    )
+    trial = trial_of(plan)
+    further = framework_for(trial).rehearse(trial, model.arguments)
+    return ModelChoice(model.wrapper, model.arguments | further)
 
 
 def build_once(plan: Plan, element: Mapping[str, Any]) -> Any:
@@ -67,7 +66,9 @@ def framework_for(trial: Trial) -> Framework:
     """Return the framework that trains the user's model. Raises TypeError if there is none."""
     model = trial.definition
     if isinstance(model, type) and issubclass(model, TrainableModel):
-        return framework_of(trial.options.model)
+        named = framework_of(trial.options.model)
+        # a wrapper that the user names herself, such as "torch-module", gets its model from `model_args`
+        return named if isinstance(named, OwnClass) else OwnClass(named.wrapper)
     is_known = any(framework.is_model(model) for framework in all_frameworks())
     if is_of_unsupported_framework(model) and not is_known:
         raise _unsupported_model_error(model)

@@ -14,9 +14,7 @@ from roleml.library.data.data import Data
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.input_scaling import measure_inputs
 from roleml.library.frameworks.stored_code import MissingCodeError
-from roleml.library.frameworks.target_scaling import (
-    scale_argument,
-)
+from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error

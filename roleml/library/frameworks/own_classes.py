@@ -9,9 +9,7 @@ from typing import Any
 
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.stored_code import MissingCodeError, completed, without_objects
-from roleml.library.frameworks.target_scaling import (
-    scale_argument,
-)
+from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import TRAINING_OPTIONS, Arguments, Trial
 from roleml.names import SHORT_NAMES
 from roleml.shared.errors import option_error

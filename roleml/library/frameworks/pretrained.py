@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.library.frameworks.base import Framework
+from roleml.library.frameworks.torch_modules import differs_from_frozen_checksum, frozen_checksum
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.frameworks import is_keras_model
 from roleml.shared.errors import option_error
+from roleml.shared.named import with_objects
 
 
 class Pretrained(Framework):
@@ -39,6 +41,12 @@ class Pretrained(Framework):
             )
         trial.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
         return source | trial.task_arguments | trial.training_arguments | dict(trial.options.model_args or {})
+
+    def store(self, arguments: Arguments) -> dict[str, Any]:
+        return super().store(arguments) | frozen_checksum(with_objects(arguments.get(self.model_key)))
+
+    def has_other_frozen_weights(self, saved: Mapping[str, Any], model: Any, restored: Any) -> bool:
+        return differs_from_frozen_checksum(saved, model, restored)
 
     def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
         arguments = {name: each for name, each in saved["arguments"].items() if name in self.stored_arguments}

@@ -8,9 +8,7 @@ from typing import Any
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.strings import some
 from roleml.library.frameworks.base import Framework
-from roleml.library.frameworks.target_scaling import (
-    custom_training_option,
-)
+from roleml.library.frameworks.target_scaling import custom_training_option
 from roleml.library.frameworks.trial import Arguments, Trial
 
 

@@ -68,7 +68,5 @@ class ModelChoice:
         """Return the configuration of a role's element `model`."""
         element = {"class": self.wrapper, "constructor_args": dict(self.arguments)}
         if not self.framework.model_key and with_objects(self.arguments) is not self.arguments:
-            return with_restoring(
-                element, objects=True
-            )  # a wrapper takes the objects from their names itself
-        return element
+            return with_restoring(element, objects=True)
+        return element  # a wrapper takes the objects from their names itself

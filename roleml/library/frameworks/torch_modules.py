@@ -21,10 +21,7 @@ from roleml.library.frameworks.target_scaling import (
     scale_argument,
 )
 from roleml.library.frameworks.trial import Arguments, Trial
-from roleml.library.frameworks.unit_guesses import (
-    predicts_unscaled_target,
-    scales_own_outputs,
-)
+from roleml.library.frameworks.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.models.arrays import is_float
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
@@ -175,7 +172,7 @@ class Torch(Framework):
         if not trial.options.script:
             yield from label_warnings(trial, model)
             if trial.options.loss is not None and not trial.options.fit:
-                yield from _loss_warnings(trial, self.findings(arguments), model, sample)
+                yield from _loss_warnings(trial, self.findings(arguments), model, trial.data or sample)
             yield from plain_training_warnings(trial, module)
         yield from double_scaling_warnings(trial, _constants_of(module))
 
@@ -199,11 +196,9 @@ class Torch(Framework):
         if getattr(with_objects(arguments.get("loss")), "log_input", True) is False:
             saved["arguments"]["loss"] = "mse"  # the outputs are the numbers themselves
         given = with_objects(arguments.get(self.model_key))
-        if self.is_model(given):
-            saved["frozen"] = str(as_named(_frozen_weights(given)))
         if _is_rescaled(given):  # it keeps the scale of its earlier run
             saved["arguments"]["scale"] = [given.mean.tolist(), given.deviation.tolist()]
-        return saved
+        return saved | frozen_checksum(given)
 
     def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
         arguments = super().restore(saved, model, model_args)
@@ -216,11 +211,25 @@ class Torch(Framework):
         return arguments
 
     def has_other_frozen_weights(self, saved: Mapping[str, Any], model: Any, restored: Any) -> bool:
-        module = model if self.is_model(model) else restored.module
-        return saved.get("frozen") is not None and saved["frozen"] != as_named(_frozen_weights(module))
+        return differs_from_frozen_checksum(saved, model, restored)
 
     def unused_in_tests(self, arguments: Mapping[str, Any]) -> tuple[Collection[str], str]:
         return (), ""
+
+
+def frozen_checksum(model: Any) -> dict[str, str]:
+    """Return the entry `frozen` of a stored model if the user has passed a built module, or else `{}`."""
+    if not is_instance_by_name(model, "torch.nn", "Module"):
+        return {}
+    return {"frozen": str(as_named(_frozen_weights(model)))}
+
+
+def differs_from_frozen_checksum(saved: Mapping[str, Any], model: Any, restored: Any) -> bool:
+    """Tell whether the caller's `model`, wrapped as `restored`, contradicts a stored `frozen_checksum`."""
+    if saved.get("frozen") is None:
+        return False
+    found = frozen_checksum(model) or frozen_checksum(restored.module)
+    return bool(found["frozen"] != saved["frozen"])
 
 
 def _reuses_layers(trial: Trial) -> bool:

@@ -187,9 +187,8 @@ class Trial:
             and inspect.isfunction(factory)
             and (self.schema.outputs or not self.is_raw)
         ):
-            arguments["num_classes"] = (
-                self.schema.outputs
-            )  # these functions pass it on as one of their **kwargs
+            # these functions pass it on as one of their **kwargs
+            arguments["num_classes"] = self.schema.outputs
         from_sample = self.sample_arguments
         if from_sample is not None and self.is_raw:
             arguments |= from_sample.get("arguments", {})

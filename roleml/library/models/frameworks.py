@@ -12,8 +12,6 @@ LIGHTNING = "lightning-module"
 KERAS = "keras-model"
 #: the short names of the models around a user's torch module
 TORCH_WRAPPERS = ("torch-module", LIGHTNING)
-#: the short names of the models that call a user's class or function with their argument `arguments`
-WRAPPERS = (*TORCH_WRAPPERS, KERAS, "estimator")
 
 #: Lightning is published under two names, whose classes cannot be mixed.
 LIGHTNING_PACKAGES = ("lightning.pytorch", "pytorch_lightning")
@@ -48,11 +46,6 @@ def is_data_module_class(value: Any) -> bool:
 def is_keras_model(value: Any) -> bool:
     """Tell whether a value is a model of Keras 3. On the torch backend, that is also a torch module."""
     return is_instance_by_name(value, "keras", "Model") and hasattr(sys.modules["keras"], "ops")
-
-
-def is_built_model(value: Any) -> bool:
-    """Tell whether a value is a torch module or a Keras model. Both are callable, but are not factories."""
-    return is_instance_by_name(value, "torch.nn", "Module") or is_keras_model(value)
 
 
 def is_of_unsupported_framework(value: Any) -> bool:

@@ -184,7 +184,12 @@ def test_a_sweep_keeps_a_run_that_lacks_a_key_which_nobody_has_set():
 
 @pytest.mark.parametrize(
     ("content", "reason"),
-    [("{", "is damaged"), ("[]", "is damaged"), (json.dumps({"format": 2}), "later version")],
+    [
+        ("{", "is damaged"),
+        ("[]", "is damaged"),
+        (json.dumps({"format": 1, "start_file": "other.npz"}), "is damaged"),
+        (json.dumps({"format": 2}), "later version"),
+    ],
 )
 def test_decisions_that_cannot_be_read_are_refused(content, reason):
     train(arrays(), 1)
