@@ -7,6 +7,7 @@ and an inherited declaration may be wrong for the methods that they override. `d
 from __future__ import annotations
 
 import inspect
+from collections.abc import Mapping
 from functools import cache
 from types import CodeType
 from typing import Any
@@ -77,6 +78,19 @@ def may_be_edited(cls: type) -> bool:
     No declaration can tell: an edited copy of a released file declares all that the original does.
     """
     return not cls.__module__.startswith("roleml.library.")
+
+
+def may_reach_into_models(role: Any) -> bool:
+    """Return True for the configuration of a user's own role with elements.
+
+    Such a role may compute with `model.module` outside the model's turns, and expects it on its accelerator.
+    """
+    if not isinstance(role, Mapping) or not role.get("impl"):
+        return False
+    cls = role.get("class")
+    if isinstance(cls, type):
+        return may_be_edited(cls)
+    return "." in str(cls) and not str(cls).startswith("roleml.")
 
 
 def may_use_device_anywhere(cls: type) -> bool:

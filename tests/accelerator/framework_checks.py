@@ -115,3 +115,16 @@ def test_mixed_precision_has_about_the_results_of_full_precision(precision: str,
     options = {"accumulate": 2, "max_grad_norm": 1.0, "batch_size": 8, "lr": 0.5}
     found = predictions(network(), NAME, precision=precision, **options)
     np.testing.assert_allclose(found, predictions(network(), "cpu", **options), atol=0.02)
+
+
+def test_lightning_gets_float64_inputs_in_a_type_that_the_device_has() -> None:
+    class OfDicts(Classifier):
+        def training_step(self, batch: Any) -> torch.Tensor:
+            return super().training_step(((batch["x"] + batch["shift"]).float(), batch["label"]))
+
+    rows = [{"x": x, "shift": np.ones(4), "label": y} for x, y in zip(X, Y, strict=True)]
+    found, wanted = (
+        federated.train(OfDicts(), torch.utils.data.DataLoader(rows, 16), device=where, clients=2, rounds=1)
+        for where in (NAME, "cpu")
+    )
+    assert found.result["test_loss"] == pytest.approx(wanted.result["test_loss"], abs=TOLERANCE)

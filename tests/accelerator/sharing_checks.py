@@ -11,10 +11,12 @@ import pytest
 import torch
 from torch import nn
 
-from roleml import federated
+from roleml import federated, simulation
+from roleml.federated.training import experiment_of
 from roleml.library.architectures.registry import ARCHITECTURES
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.turns import offloading_idle_models
+from roleml.library.trainers.epoch import EpochTrainer
 from roleml.simulation.simulated_devices.timeline import Timeline
 from tests.accelerator import target
 from tests.accelerator.checks import X, Y, network, predictions
@@ -254,3 +256,17 @@ def test_a_subclass_can_train_with_a_copy_that_it_has_made_of_new_weights() -> N
         model = Proximal(device=NAME)
     model.set_params(model.get_params())
     assert model.train([]) == {"distance": 0}
+
+
+class ReachingTrainer(EpochTrainer):
+    def get_data_size(self, *arguments: Any, **options: Any) -> Any:
+        seen.append(next(self.model().module.parameters()).device.type)
+        return super().get_data_size(*arguments, **options)
+
+
+def test_an_own_role_finds_its_module_on_the_device() -> None:
+    seen.clear()
+    short = experiment_of(model=nn.Linear(4, 2), data=(X, Y), device=NAME, clients=1, rounds=1)
+    roles = {"client.*": {"trainer": {"class": f"{__name__}.ReachingTrainer"}}}
+    simulation.run(simulation.Experiment(short.path, {**short.short, "roles": roles}))
+    assert set(seen) == {NAME}

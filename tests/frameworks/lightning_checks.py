@@ -201,6 +201,16 @@ def test_step_options_act_as_on_a_plain_module_also_after_a_resume(options: dict
     assert_same(run.model, train_in_order(mine.Usual().net, **options).model, 1e-7)
 
 
+def test_accumulation_does_not_divide_the_reported_loss() -> None:
+    module = mine.Usual()
+    x, y = points(8)
+    losses = [
+        LightningModel(module=module, shape=[4], outputs=3, accumulate=size).train([(x, y)])["loss"]
+        for size in (1, 4)
+    ]
+    assert losses[1] == pytest.approx(losses[0])
+
+
 def test_accumulation_is_refused_with_manual_optimisation() -> None:
     with pytest.raises(ValueError, match="'accumulate' has no effect with manual"):
         train_in_order(mine.TwoOptimizers, accumulate=2)

@@ -39,7 +39,9 @@ from roleml.library.models.observed import MetricSums, Observe, is_read_on_deman
 from roleml.library.models.optimizers import BASE_LR, STEP_OPTIONS, options_for_group, warn_of_high_rate
 from roleml.library.models.torch.attributes import deep_copy
 from roleml.library.models.torch.batches import BroadcastWatch, read_numbers
+from roleml.library.models.torch.calls import batch_to_device
 from roleml.library.models.torch.copies import copy_module
+from roleml.library.models.torch.devices import has_float64
 from roleml.library.models.torch.lightning_fit import ClientFit, held_objects
 from roleml.library.models.torch.lightning_trainer import (
     callbacks_for_evaluation,
@@ -424,6 +426,8 @@ class LightningModel(ModuleModel):
     ) -> Iterator[Any]:
         """Yield a `Trainer` with `callbacks` that may run `epoch`, while the module has other `hooks`."""
         max_epochs = max(self._max_epochs, epoch + 1)
+        if not has_float64(self.device) and not overrides_hook(network, "transfer_batch_to_device"):
+            hooks = {**hooks, "transfer_batch_to_device": _transfer_without_float64}
         try:
             with (
                 new_trainer(network, self.device, max_epochs, callbacks, step_options) as trainer,
@@ -562,7 +566,8 @@ class _EpochMetrics:
     def add_named_loss(self, trainer: Any, module: Any, outputs: Any, batch: Any, *_: Any) -> None:
         """Count the loss of a step that has returned `{"loss": ...}`."""
         if isinstance(outputs, Mapping) and outputs.get("loss") is not None:
-            self._add({"loss": _snapshot(outputs["loss"])}, batch)
+            loss = _snapshot(outputs["loss"]) * trainer.accumulate_grad_batches  # Lightning has divided it
+            self._add({"loss": loss}, batch)
 
     def result(self, trainer: Any) -> dict[str, float]:
         """Return the means, and the metrics that Lightning has reduced over the epoch."""
@@ -674,6 +679,11 @@ def _adjusted(trainer: Any, options: Mapping[str, Any]) -> Iterator[None]:
                 undo.enter_context(replaced_hooks(config, {"reduce_on_plateau": False, "monitor": None}))
                 undo.enter_context(replaced_hooks(scheduler, {"step": skip}))
         yield
+
+
+def _transfer_without_float64(batch: Any, device: torch.device, dataloader_idx: int) -> Any:
+    """Move a batch as Lightning's hook `transfer_batch_to_device` does, with float32 for float64."""
+    return batch_to_device(batch, device)
 
 
 class _TrainerBatches(TensorBatches):

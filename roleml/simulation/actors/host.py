@@ -24,6 +24,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
+from roleml.library.compat import may_reach_into_models
 from roleml.library.models.turns import offloading_idle_models
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
@@ -135,7 +136,13 @@ class Host:
         of them again and again takes as long as their deployment.
         """
         avoid_inherited_threads()
-        self._offloading.enter_context(offloading_idle_models())
+        roles = (
+            role
+            for config in self._configs
+            for role in (_ordinary_config(config).get("roles") or {}).values()
+        )
+        if not any(map(may_reach_into_models, roles)):
+            self._offloading.enter_context(offloading_idle_models())
         self._was_gc_enabled = gc.isenabled()
         gc.disable()
         experiment = self._experiment

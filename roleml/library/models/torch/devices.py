@@ -138,7 +138,7 @@ def moved_to(value: Any, device: torch.device | str) -> Any:
 
 def input_to_device(tensor: torch.Tensor, device: torch.device | str) -> torch.Tensor:
     """Return a tensor of a batch on a device. Float64 becomes float32 if the device lacks it, as MPS does."""
-    if tensor.dtype == torch.float64 and not _has_float64(device):
+    if tensor.dtype == torch.float64 and not has_float64(device):
         tensor = tensor.float()
     # a loader may fill its pinned memory again before the copy has begun; other memory is read at once
     if str(device).startswith("cuda") and not tensor.is_pinned():
@@ -147,7 +147,7 @@ def input_to_device(tensor: torch.Tensor, device: torch.device | str) -> torch.T
 
 
 @cache
-def _has_float64(device: torch.device | str) -> bool:
+def has_float64(device: torch.device | str) -> bool:
     """Try whether a device can hold a tensor of float64."""
     try:
         torch.empty(1, dtype=torch.float64, device=device)
