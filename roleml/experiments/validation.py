@@ -139,7 +139,7 @@ def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes
 def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None) -> Experiment:
     """Check the generated roles and the model of a run for real devices, and return it marked as valid.
 
-    Call it within the `planning` of `plan`, which raises ConfigError for mistakes.
+    Call it within `blaming_options`, which raises ConfigError for mistakes.
 
     The number of devices is not known yet, so an option is only refused if more devices would not help.
     `sample` has the submitter's data, if there are any.

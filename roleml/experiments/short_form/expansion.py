@@ -69,12 +69,20 @@ def planning(
     """
     avoid_inherited_threads()
     check_options(config, marks)
+    form = form_of(config)
+    with blaming_options(config, folder, marks):
+        plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
+        yield choose_batches(plan, decisions or Decisions(), tries=tries and not uses_columns(config))
+
+
+@contextmanager
+def blaming_options(config: Mapping[str, Any], folder: Path, marks: Marks | None) -> Iterator[None]:
+    """Import from `folder` within the block, and turn its errors into a ConfigError at their option."""
     problems = Problems(marks)
     form = form_of(config)
     try:
         with importing_from([folder]):
-            plan = Plan(config[form.name], folder, schema, is_study=form is STUDY)
-            yield choose_batches(plan, decisions or Decisions(), tries=tries and not uses_columns(config))
+            yield
     except ConfigError:
         raise
     except (ValueError, TypeError, OSError, ImportError, AttributeError, NameError, SyntaxError) as error:

@@ -10,8 +10,8 @@ from typing import Any
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
-from roleml.library.models.frameworks import KERAS, LIGHTNING, TORCH_WRAPPERS
-from roleml.library.models.optimizers import BASE_LR, LOCAL_STEPS, STEP_OPTIONS, takes_named_parameters
+from roleml.library.frameworks.table import ModelChoice
+from roleml.library.models.optimizers import BASE_LR, LOCAL_STEPS, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
@@ -21,7 +21,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
     """Return the value of `Study.needs` for a complete configuration, and its short form if it has one."""
     roles = roles_in(config)
     models = [value_at(role, "impl", "model") for role in roles]
-    modules = [model for model in models if value_at(model, "class") in TORCH_WRAPPERS]
+    choices = [ModelChoice.of_handwritten(model) for model in models if isinstance(model, Mapping)]
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
@@ -33,21 +33,8 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "scores of images": _sums_scores_of_images(roles),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
-        "changing frozen weights": any(value_at(each, "constructor_args", "changing") for each in modules),
-        "Lightning": any(value_at(model, "class") == LIGHTNING for model in models),
-        "Keras": any(value_at(model, "class") == KERAS for model in models),
-        "standardised targets": _has_argument(models, (KERAS, LIGHTNING), "scale"),
-        "one-hot scores": _has_argument(models, (KERAS,), "one_class")
-        or any(map(_has_softmax_for_labels, modules)),
-        "numbered metrics": _has_argument(models, (KERAS,), "metric_names"),
-        "adapted layers": _has_argument(models, (KERAS,), "adapted"),
-        "dtype policies": _has_argument(models, (KERAS,), "policy"),
-        "one fit across rounds": _has_argument(models, (KERAS,), "ema_epoch")
-        or _has_argument(models, (LIGHTNING,), "keeps_objects"),
-        "linear models": _has_argument(models, ("estimator",), "consensus"),
-        "shared layers": any(value_at(each, "constructor_args", "copies") for each in modules),
+        **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},
         "local_steps": any(each.names[-1] == LOCAL_STEPS for each in values_in(config)),
-        **{name: _has_argument(models, (*TORCH_WRAPPERS, "pretrained"), name) for name in STEP_OPTIONS},
     }
     features = [feature for feature, needed in is_needed.items() if needed]
     features += _later_round_options(value_at(short, FEDERATED) or {})
@@ -73,19 +60,6 @@ def _sums_scores_of_images(roles: list[Any]) -> bool:
         if len(shape) > 1 and outputs >= math.prod(sorted(shape)[-2:]):  # a schema lacks the target's shape
             return True
     return False
-
-
-def _has_argument(models: list[Any], classes: tuple[str, ...], name: str) -> bool:
-    """Return True if the configuration of a model of one of these classes sets an argument."""
-    chosen = [model for model in models if value_at(model, "class") in classes]
-    return any(value_at(model, "constructor_args", name) is not None for model in chosen)
-
-
-def _has_softmax_for_labels(module: Any) -> bool:
-    """Return True for a softmax over several labels of a sample, which earlier sites score as one class."""
-    trial = value_at(module, "constructor_args", "trial") or {}
-    is_multilabel = value_at(module, "constructor_args", "task") == "multilabel"
-    return is_multilabel and trial.get("link") == "softmax" and not trial.get("one_class")
 
 
 def _has_schedules(options: Mapping[str, Any]) -> bool:

@@ -13,7 +13,7 @@ from roleml.core.builders.value_types import Record, without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.compiler import compile_run
-from roleml.experiments.short_form.expansion import planning
+from roleml.experiments.short_form.expansion import blaming_options, planning
 from roleml.experiments.short_form.look import decide
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.plan import Plan
@@ -82,7 +82,7 @@ def compile_for_sites(
                 f"'roles' changes {actor}, but the clients are now the devices; write {CLIENTS}"
             )
     experiment = experiment.changed(settings=role_settings)
-    with planning(document, folder, written.marks, tries=False):
+    with blaming_options(document, folder, written.marks):
         experiment = validate_for_devices(experiment, plan, sample_data)
     if script and os.path.isfile(script):
         return experiment, Path(script)

@@ -39,6 +39,8 @@ class Framework:
     has_certain_task: ClassVar[bool] = False
     #: False if a check must not build the model, as that would download it
     is_built_for_checks: ClassVar[bool] = True
+    #: for each argument that sites of earlier releases lack, its name in the `FEATURES` of submissions
+    features: ClassVar[Mapping[str, str]] = {}
 
     def __init__(self, wrapper: str) -> None:
         #: the short or dotted name of the wrapper
@@ -108,6 +110,10 @@ class Framework:
     def findings(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return what was unusual in the model's trial, such as `{"accuracy": False}`: see `probe_module`."""
         return {}
+
+    def needed_features(self, arguments: Mapping[str, Any]) -> list[str]:
+        """Return the features without which a site would misread these arguments, and must refuse the run."""
+        return [feature for name, feature in self.features.items() if arguments.get(name) is not None]
 
     def store(self, arguments: Arguments) -> dict[str, Any]:
         """Return the `arguments` for `predictor.json`, and any further facts that `restore` needs."""

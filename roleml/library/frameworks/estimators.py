@@ -28,6 +28,7 @@ class ScikitLearn(Framework):
     model_key = "estimator"
     stored_arguments = "arguments features task outputs scale classes standard seed".split()
     has_certain_task = True
+    features = {"consensus": "linear models"}
 
     def is_model(self, value: Any) -> bool:
         return is_instance_by_name(value, "sklearn.base", "BaseEstimator")

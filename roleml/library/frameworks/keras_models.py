@@ -40,6 +40,15 @@ _IN_KERAS = {
 class Keras(Framework):
     stored_arguments = "arguments shape dtype task outputs scale loss one_class adapted policy".split()
     has_own_loop = True
+    features = {
+        "module": "Keras",
+        "scale": "standardised targets",
+        "one_class": "one-hot scores",
+        "metric_names": "numbered metrics",
+        "adapted": "adapted layers",
+        "policy": "dtype policies",
+        "ema_epoch": "one fit across rounds",
+    }
 
     def is_model(self, value: Any) -> bool:
         return is_keras_model(value)
@@ -76,8 +85,8 @@ class Keras(Framework):
         return arguments | _label_arguments(trial, tried) | _scale_arguments(trial, tried)
 
     def takes_instance(self, arguments: Mapping[str, Any], instance: Any) -> bool:
-        # Keras cannot move a model that is built
-        return "device" not in arguments and not os.environ.get("ROLEML_DEVICE")
+        # Keras applies the device and the policy while it builds a model
+        return not arguments.keys() & {"device", "policy"} and not os.environ.get("ROLEML_DEVICE")
 
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         yield from label_warnings(trial, model)

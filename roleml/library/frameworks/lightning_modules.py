@@ -26,6 +26,12 @@ class Lightning(Torch):
         "arguments shape dtype task outputs scale skip_frozen seed ignore_index trial max_epochs".split()
     )
     has_own_loop = True
+    features = {
+        "module": "Lightning",
+        "scale": "standardised targets",
+        "keeps_objects": "one fit across rounds",
+        **Torch.features,
+    }
 
     def recognises(self, trial: Trial) -> bool:
         module = trial.specimen.example

@@ -10,6 +10,7 @@ from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.torch_modules import differs_from_frozen_checksum, frozen_checksum
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.frameworks import is_keras_model
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
 
@@ -19,6 +20,7 @@ class Pretrained(Framework):
     nests_arguments = False
     has_certain_task = True
     is_built_for_checks = False
+    features = {name: name for name in STEP_OPTIONS}
 
     def recognises(self, trial: Trial) -> bool:
         model = trial.definition

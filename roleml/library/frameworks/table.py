@@ -48,7 +48,8 @@ class ModelChoice:
     @staticmethod
     def of_handwritten(element: Mapping[str, Any]) -> ModelChoice:
         """Read the configuration of an element `model` that RoleML may not have generated."""
-        return ModelChoice(element.get("class"), dict(element.get("constructor_args") or {}))
+        arguments = element.get("constructor_args")  # it may be a template, or a mistake
+        return ModelChoice(element.get("class"), dict(arguments) if isinstance(arguments, Mapping) else {})
 
     @property
     def framework(self) -> Framework:

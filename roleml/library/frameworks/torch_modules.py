@@ -26,6 +26,7 @@ from roleml.library.models.arrays import is_float
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.frozen import changed_frozen_error
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.shared.errors import option_error
 from roleml.shared.named import as_named, with_objects
 from roleml.shared.units import some_of
@@ -46,6 +47,7 @@ class Torch(Framework):
     )
     takes_raw_batches = True
     protects_records = True
+    features = {name: name for name in STEP_OPTIONS}
 
     def is_model(self, value: Any) -> bool:
         return is_instance_by_name(value, "torch.nn", "Module")
@@ -190,6 +192,16 @@ class Torch(Framework):
             kind = "probability" if findings["last"] == "Sigmoid" else "logit"
             if trial.options.loss is not None and type(model.criterion).__name__ != "BCELoss":
                 yield f"the scores take each output for a {kind}; else use 'evaluate'"
+
+    def needed_features(self, arguments: Mapping[str, Any]) -> list[str]:
+        findings = self.findings(arguments)
+        has_several_labels = arguments.get("task") == "multilabel" and not findings.get("one_class")
+        is_needed = {
+            "changing frozen weights": arguments.get("changing"),
+            "one-hot scores": has_several_labels and findings.get("link") == "softmax",
+            "shared layers": arguments.get("copies"),
+        }
+        return [*super().needed_features(arguments), *filter(is_needed.get, is_needed)]
 
     def store(self, arguments: Arguments) -> dict[str, Any]:
         saved = super().store(dict(arguments))

@@ -7,12 +7,6 @@ from typing import Any
 
 from roleml.library.models.elements import is_instance_by_name
 
-#: the short names of the models that train with their framework's own loop
-LIGHTNING = "lightning-module"
-KERAS = "keras-model"
-#: the short names of the models around a user's torch module
-TORCH_WRAPPERS = ("torch-module", LIGHTNING)
-
 #: Lightning is published under two names, whose classes cannot be mixed.
 LIGHTNING_PACKAGES = ("lightning.pytorch", "pytorch_lightning")
 _UNSUPPORTED_PACKAGES = ("flax", "equinox", "haiku", "tensorflow", "tf_keras", "mlx", "paddle", "mxnet")
