@@ -134,6 +134,8 @@ NOT_SEEN = {
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",
     "RemoteTraceback": "the cause of another error, from another actor",
+    "WorkerError": "the cause of another error, from a loader's worker",
+    "MissingItemError": "a batch leaves out the item that is None",
     "SwappedDimensionsError": "it ends the trial of a module, which the short form reports as a ConfigError",
     "TransferError": "an invalid transfer, which the receiver rejects",
     "UnreachableQuorumError": "a round gives up; the coordinator ends the run with its text as the reason",

@@ -335,9 +335,13 @@ class Host:
         """The number of finished handlers and logged metrics. If it stops rising, the run is stuck."""
         return self._feed.work_done
 
-    def busy(self) -> tuple[set[str], list[tuple[Any, ...]]]:
+    def busy(self) -> set[str]:
+        """Return the actors with a running handler."""
+        return self._feed.busy()
+
+    def busy_with_passes(self) -> tuple[set[str], list[tuple[Any, ...]]]:
         """Return the actors with a running handler, and the `PassState` of each of their passes."""
-        actors = self._feed.busy()
+        actors = self.busy()
         return actors, [tuple(each) for each in all_passes() if each.actor in actors]
 
     def reports(self, names: Collection[str] | None = None) -> dict[str, Report]:

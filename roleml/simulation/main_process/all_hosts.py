@@ -381,7 +381,7 @@ class Hosts:
 
     def _update_busy_actors(self) -> None:
         """Tell the progress display which actors have a running handler, and at which batch they are."""
-        answers = self._call_responsive_hosts("busy")
+        answers = self._call_responsive_hosts("busy_with_passes")
         self._record.tracker.set_busy(actor for actors, _ in answers for actor in actors)
         self._record.tracker.set_passes(PassState(*each) for _, passes in answers for each in passes)
 

@@ -19,7 +19,7 @@ from roleml.experiments.checks.files import check_file
 from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCollectiveAggregator
 from roleml.library.mergers.numpy import ArrayDictAverager
 from roleml.library.mergers.robust import CoordinateMedian
-from roleml.library.scoring.tally import Tally
+from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.script_clients.roles import ScriptCoordinator
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.memory import Memory
@@ -179,8 +179,8 @@ def test_metrics_and_scores_of_the_clients_are_those_of_a_plain_run(
         study.run()
         return study.probe.next_args()["evaluation"]
 
-    count = Tally.count
-    monkeypatch.setattr(Tally, "count", lambda tally, model, _: count(tally, model, batches(model)))
+    run = ScoredTest.run
+    monkeypatch.setattr(ScoredTest, "run", lambda test, _: run(test, batches(test.model)))
     secure, plain = evaluation(actors, ["secure-sum"]), evaluation(others, [])
     assert secure.keys() == {f"clients.{name}" for name in ("accuracy", "accuracy.count", *scores)}
     for name, value in secure.items():
