@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice, repeat
 from typing import Any
 
 import roleml.essentials as rml
@@ -47,10 +47,12 @@ class Worker(rml.Role, rml.Runnable):
         super().__init__(**options)
         self.rounds, self.local_steps = rounds, local_steps
 
-    def batches(self) -> Iterator[Any]:
-        """Yield the batches of the dataset in an endless loop."""
-        while True:
-            yield from self.dataset()
+    def batches(self, done: int = 0) -> Iterator[Any]:
+        """Return the dataset's batches in an endless loop, without those of the rounds that are `done`.
+
+        Otherwise, a worker would train on its first batches again after each restart, and overfit them.
+        """
+        return islice(chain.from_iterable(repeat(self.dataset())), done * self.local_steps, None)
 
     def train(self, params: Params, batches: Iterator[Any]) -> Params:
         """Train from these parameters. Return the outer gradient, which points back to them."""
@@ -77,8 +79,8 @@ class DiLoCoWorker(Worker, PeerGroup):
     """A worker that shares the round, the parameters and their velocity with all others."""
 
     def run(self) -> None:
-        batches = self.batches()
         with self.taking_part((0, self.model().get_params(), {})):
+            batches = self.batches(done=self.state[0])
             while self.state[0] < self.rounds:
                 if self.id == self.members[0]:
                     self.test(*self.state[:2])
@@ -111,7 +113,7 @@ class GossipWorker(Worker, Peers):
     def run(self) -> None:
         self.greet_all()
         done, params = self.state_of_a_peer() or (0, self.model().get_params())
-        batches, velocity = self.batches(), {}
+        batches, velocity = self.batches(done), {}
         while done < self.rounds and not self.is_stopped():
             if self.id == self.there()[0]:
                 self.test(done, params)

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import nullcontext
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import torch
@@ -84,6 +87,23 @@ def test_both_forms_learn(config: str, tmp_path: Path) -> None:
     losses = {each["step"]: each["loss"] for each in metrics(tmp_path)}
     assert sorted(losses) == [0, 1, 2, 3, 4]
     assert losses[0] > 4.5 > 3.2 > losses[4]
+
+
+def test_a_worker_that_joins_late_does_not_repeat_its_first_batches() -> None:
+    from diloco import DiLoCoWorker
+
+    worker = Mock(rounds=4, local_steps=2, state=(0, {}, {}), members=[None], dataset=lambda: range(7))
+    worker.batches = partial(DiLoCoWorker.batches, worker)
+    worker.train = lambda _, batches: list(islice(batches, 2))
+
+    def reach_round(done: int) -> nullcontext[None]:
+        worker.state = (done, {}, {})
+        return nullcontext()
+
+    worker.taking_part = lambda _: reach_round(3)
+    worker.all_reduce.side_effect = lambda *_: reach_round(4)
+    DiLoCoWorker.run(worker)
+    worker.all_reduce.assert_called_once_with([6, 0], worker.next_state)
 
 
 def test_workers_may_crash_and_return_while_the_others_train(tmp_path: Path) -> None:
