@@ -422,11 +422,23 @@ def test_streams_of_hugging_face_are_streamed():
     assert numbers_in(data.batches("test")) == list(range(7))
 
 
+@pytest.mark.parametrize("wrap", [lambda stream: stream, lambda stream: DataLoader(stream, 7)])
+def test_streams_without_a_length_can_be_divided_or_mixed_with_arrays(wrap):
+    first, second = wrap(Stream(lambda: range(300))), wrap(Stream(lambda: range(300, 400)))
+    divided = read([first, second], by=False, alpha=1, clients=3, test=0, validation=0)
+    shares = [numbers_in(divided.batches("train", client)) for client in range(3)]
+    assert sorted(itertools.chain(*shares)) == list(range(400))
+    arrays = tuple(map(np.array, zip(*map(numbered, range(300)), strict=True)))
+    mixed = read([arrays, second], test=0, validation=0)
+    assert sorted(numbers_in(mixed.batches("train", 1))) == list(range(300, 400))
+
+
 def test_streams_are_refused_where_a_rule_cannot_hold(tmp_path, monkeypatch):
     streams = [Stream(itertools.count)] * 2
     with pytest.raises(Exception, match="a stream has its own order"):
         weights(streams, epsilon=8, of="records", local_steps=2)
-    with pytest.raises(ValueError, match="cannot be divided"):
+    monkeypatch.setattr("roleml.library.data.streams._MOST_DIVIDED_ITEMS", 1000)
+    with pytest.raises(ValueError, match="seems endless cannot be divided"):
         read(streams, alpha=1, clients=2)
     (tmp_path / "floors.json").write_text('{"active": true, "min_count": 5, "least_rows": 5}')
     monkeypatch.setenv(FLOORS, str(tmp_path / "floors.json"))

@@ -383,12 +383,13 @@ def _wrap_arrays(x: Any, y: Any) -> _Samples:
     array = as_array(x)
     if array.dtype.kind != "f":
         return _Samples(size, array.__getitem__, y)
-    for block in blocks(np.arange(size), max(1, _CHECKED_ENTRIES // max(1, array[:1].size))):
-        is_finite = np.isfinite(array[block])
+    block_size = max(1, _CHECKED_ENTRIES // max(1, array[:1].size))
+    for begin in range(0, size, block_size):
+        is_finite = np.isfinite(array[begin : begin + block_size])
         if not is_finite.all():
             non_finite = np.argwhere(~is_finite)
             raise ValueError(
-                f"sample {block[non_finite[0, 0]]} of x has NaN or infinity; replace such values, or pass a "
+                f"sample {begin + non_finite[0, 0]} of x has NaN or infinity; replace such values, or pass a "
                 "DataFrame, whose missing values are filled in"
             )
     return _Samples(size, array.__getitem__, y)
@@ -487,6 +488,8 @@ def _stack_samples(samples: Any, options: ReadOptions) -> Array:
 
     Images with integer pixels are scaled to [0, 1].
     """
+    if type(samples) is np.ndarray and samples.dtype == np.float32 and samples.ndim > 1:
+        return samples
     if isinstance(samples[0], str):
         return np.array(list(map(str, samples)), object)
     if hasattr(samples[0], "getbands"):

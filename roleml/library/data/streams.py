@@ -10,7 +10,7 @@ import io
 import logging
 import pickle
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
 from typing import Any
 
@@ -25,7 +25,7 @@ from roleml.library.data.progress import ScanProgress
 from roleml.library.data.scans import label_without_tensor
 from roleml.library.data.sources import Array, Piece, SpooledArray
 from roleml.library.floors import floors
-from roleml.library.models.arrays import is_tensor
+from roleml.library.models.arrays import is_tensor, leaves
 from roleml.library.models.fields import LABELS
 from roleml.shared.errors import option_error
 
@@ -39,7 +39,10 @@ _LONGEST_SCANNED = 100_000
 _MOST_CLASSES = 1000
 #: a stream for validation or test that has no length, and more items or bytes, is taken for endless
 _MOST_TEST_ITEMS = 100_000
-_MOST_TEST_BYTES = 4 << 30
+_MOST_STORED_BYTES = 4 << 30
+#: the limit of items for a stream that has to be divided
+_MOST_DIVIDED_ITEMS = 1_000_000
+_CANNOT_BE_DIVIDED = "cannot be divided or mixed with other data; give each client one stream"
 
 
 def is_stream(data: Any) -> bool:
@@ -93,9 +96,7 @@ def with_stored_streams(
     if not streams or not (is_one_site or all(piece.client for piece in streams)):
         return pieces
     if len(streams) < len(training) or divides_anew(options):
-        if all(hasattr(piece.content, "__len__") for piece in streams):
-            return pieces
-        raise ValueError("a stream cannot be divided or mixed with other data; give each client one stream")
+        return [piece._replace(content=_with_required_end(piece.content)) for piece in pieces]
     if floors().min_count > 1:
         if all(hasattr(_without_loader(piece.content), "__len__") for piece in streams):
             return pieces
@@ -111,6 +112,34 @@ def with_stored_streams(
     if key not in known:
         known[key] = _store(pieces, options)
     return list(known[key])
+
+
+def _with_required_end(data: Any) -> Any:
+    """Return data that will be read to their end. A stream without a length raises if it seems endless."""
+    if not is_stream(data) or hasattr(_without_loader(data), "__len__"):
+        return data
+    if isinstance(data, KerasSamples) or hasattr(data, "column_names"):
+        raise ValueError(f"this stream {_CANNOT_BE_DIVIDED}")
+    return _EndingStream(data)
+
+
+class _EndingStream:
+    """A stream, or its loader, that must end. It has the other attributes of the object that it wraps."""
+
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
+
+    def __iter__(self) -> Iterator[Any]:
+        total_bytes = 0
+        for count, item in enumerate(self._stream, 1):
+            total_bytes += sum(getattr(value, "nbytes", 0) for value in leaves(item))
+            if count > _MOST_DIVIDED_ITEMS or total_bytes > _MOST_STORED_BYTES:
+                raise ValueError(f"a stream that has no __len__ and seems endless {_CANNOT_BE_DIVIDED}")
+            yield item
+
+    def __getattr__(self, name: str) -> Any:
+        stream = object.__getattribute__(self, "_stream")  # a copy does not have it yet
+        return getattr(stream, name)
 
 
 def _store(pieces: Sequence[Piece], options: DataOptions) -> list[Piece]:
@@ -207,7 +236,7 @@ def _write_all(stream: Any, part: str, store: SpooledArray) -> dict[int, tuple[i
     spans = {}
     for place, item in enumerate(stream):
         spans[place] = _write_item(item, store)
-        is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_TEST_BYTES
+        is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_STORED_BYTES
         if is_long and not hasattr(stream, "__len__"):
             raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
     return spans
