@@ -184,6 +184,19 @@ class Account:
                 self._count_transfer(call, 0, received_bytes(note, body))
                 self.add_bytes(None, note.caused_bytes, note.caused_update_bytes)
 
+    def count_reused(self, target: Address, channel: str, nbytes: int) -> None:
+        """Count a payload that was sent for a measurement as one of a call that uses it for the learning.
+
+        So a round costs the same with and without tests. A negative size undoes this.
+        """
+        if current_purpose.get() != LEARNING:
+            return
+        with self.lock:
+            self.add_bytes(current_scope.get(), nbytes, 0)
+            if self.log is not None:
+                self.log.add_bytes((*target, channel), MEASUREMENT, -nbytes, 0)
+                self.log.add_bytes((*target, channel), LEARNING, nbytes, 0)
+
     def _count_transfer(self, call: Call, sent: int, received: int) -> None:
         request = call.request
         if self.log is not None:

@@ -15,8 +15,17 @@ from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 
 Key = TypeVar("Key", bound=Hashable)
+
+
+def copy_for_delivery(body: Body) -> Body:
+    """Return a copy that the sender cannot change. A large one is in a file, which all receivers map."""
+    if body.buffers and body.nbytes >= LARGE_BYTES:
+        return_freed_memory()  # each thread keeps the memory of the models that it has freed
+        body = body.on_disk()
+    return body.snapshot()
 
 
 class Dormant(Protocol):
@@ -168,13 +177,13 @@ class EmbeddedTransport(Transport):
             if absence is not None:
                 self._sender.returned(envelope, absence)
             elif target is not None:
-                copy = copy or body.snapshot()
+                copy = copy or copy_for_delivery(body)
                 target._take(envelope, copy)
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
         members = self._broker.subscribers(envelope.source, envelope.channel, stamps or {})
         if members and self._receiver is not None:
-            copy = body.snapshot()
+            copy = copy_for_delivery(body)
             for member in members:
                 member._take(envelope, copy)
 

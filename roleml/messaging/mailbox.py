@@ -38,6 +38,7 @@ from roleml.shared.accounting.notes import OBSERVING, Note
 from roleml.shared.accounting.scopes import current_purpose, current_scope
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Instant, Job, OrderedExecutor, Started
+from roleml.shared.spool import spool_settings
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -103,6 +104,7 @@ class Mailbox:
 
     def start(self) -> None:
         """Connect to the broker. Raises what :meth:`Transport.start` raises."""
+        spool_settings()  # a wrong variable must not show only with the first large message
         self.transport.start(self)
 
     def stop(self) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import ctypes
 from collections.abc import Callable
 
+#: From this size of a model or a message on, saving memory matters more than the time for page faults.
+LARGE_BYTES = 32_000_000
 #: The allocator would adapt to blocks of up to 32 MiB, but each thread then keeps more.
 _LARGEST_REUSED_BYTES = 16 * 2**20
 

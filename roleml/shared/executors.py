@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from roleml.shared.forks import call_in_forks
@@ -39,6 +40,9 @@ OVERLAP_AFTER_S = 0.01
 GROW_AFTER_S = 0.5
 #: Share of a processor's time below which jobs count as waiting.
 IDLE = 0.05
+#: The number of intervals of waiting after which one job begins beyond a pool's `memory_limit`.
+#: It doubles for each further job, since the others may only be waiting for a slow program.
+STALLS_OF_DEADLOCK = 20
 _AT_ONCE = -math.inf
 
 
@@ -64,6 +68,17 @@ def _processor_clock() -> Callable[[], float]:
     if hasattr(time, "pthread_getcpuclockid"):
         return partial(time.clock_gettime, time.pthread_getcpuclockid(threading.get_ident()))
     return time.process_time
+
+
+def _is_starved(thread: threading.Thread | None) -> bool:
+    """Return True if a thread needs only a processor or the disk to continue. Only Linux tells this."""
+    if thread is None or thread.native_id is None:  # it is about to start
+        return True
+    try:
+        status = Path(f"/proc/self/task/{thread.native_id}/status").read_bytes()
+    except OSError:
+        return False
+    return b"State:\tR" in status or b"State:\tD" in status
 
 
 _here = threading.local()  # its `worker` is that of the current thread
@@ -127,6 +142,7 @@ class ElasticPool:
 
     A job that waits for a queued one without `waiting` would wait forever. So a pool for the code of users
     has ``grow_after_s``: its limit doubles whenever no job has begun or used the processor for that long.
+    Jobs that an overloaded machine holds up do not count as waiting.
     """
 
     def __init__(
@@ -141,6 +157,9 @@ class ElasticPool:
         self._idle_s = poll_s(idle_s)
         self._limit = limit
         self._grow_after_s = grow_after_s
+        #: The number of jobs that fit into memory, at which the limit stops growing. A further job begins
+        #: only if the others have waited for so long that they seem to be in a deadlock.
+        self.memory_limit: int | None = None
         self.forget_threads()
 
     def forget_threads(self) -> None:
@@ -212,13 +231,13 @@ class ElasticPool:
         """Count this worker again. It continues at once, even beyond the limit."""
         self._computing.add(worker)
 
-    def _begin_queued(self) -> None:
-        """Begin as many queued jobs as the limit allows."""
+    def _begin_queued(self, beyond_limit: int = 0) -> None:
+        """Begin as many queued jobs as the limit allows, or until it is exceeded by `beyond_limit`."""
         while True:
             with self._lock:
                 if not self._queued:
                     return
-                if not self._has_room(0):
+                if not self._has_room(beyond_limit):
                     if self._checked or self._grow_after_s is None:
                         return
                     self._checked = True
@@ -274,29 +293,48 @@ class ElasticPool:
                 worker.wake.acquire()  # a job was assigned just before the thread would have ended
 
     def _grow_if_stalled(self, interval_s: float) -> None:
-        """While jobs are queued, double the limit after each interval in which the others only waited."""
-        before = None
+        """While jobs are queued, make room for them if the running ones only wait."""
+        jobs_before = None
+        used_before_s = 0.0
+        stalls = 0
         while True:
             with self._lock:
                 if not self._queued or self._limit is None:
                     self._checked = False
                     return
-                clocks = {worker.processor_s for worker in self._computing.copy()}
-                jobs, used_s = (self._begun, clocks), sum(clock() for clock in clocks if clock is not None)
-                stalled = before is not None and jobs == before[0] and used_s - before[1] < IDLE * interval_s
-                if stalled:
-                    self._limit *= 2
-            if stalled:
-                logger.info(
-                    "all running tasks wait, perhaps for queued ones, so %s may run at a time from now on; "
-                    "mark such waits with roleml.shared.executors.waiting()",
-                    self._limit,
-                )
-                self._begin_queued()
-                before = None
-            else:
-                before = jobs, used_s
-                time.sleep(interval_s)
+                workers = self._computing.copy()
+                clocks = {worker.processor_s for worker in workers}
+                jobs = (self._begun, clocks)
+                used_s = sum(clock() for clock in clocks if clock is not None)
+            if jobs != jobs_before or used_s - used_before_s >= IDLE * interval_s:
+                stalls = 0
+            elif not any(_is_starved(worker.thread) for worker in workers):
+                stalls += 1
+                excess = max(len(workers) - (self.memory_limit or len(workers)), 0)
+                if self._make_room(is_deadlock=stalls >= STALLS_OF_DEADLOCK * 2**excess):
+                    jobs_before = None
+                    continue
+            jobs_before, used_before_s = jobs, used_s
+            time.sleep(interval_s)
+
+    def _make_room(self, *, is_deadlock: bool) -> bool:
+        """Double the limit up to `memory_limit`, or begin one job in a deadlock. Return False for neither."""
+        with self._lock:
+            limit = self._limit
+            if limit is None:
+                return False
+            grown = min(2 * limit, self.memory_limit or 2 * limit)
+            if grown > limit:
+                self._limit = grown
+        text = "all running tasks wait, perhaps for queued ones, so %s; mark such waits with %s.waiting()"
+        if grown > limit:
+            logger.info(text, f"{grown} may run at a time from now on", __name__)
+            self._begin_queued()
+            return True
+        if is_deadlock:
+            logger.warning(text, "one more begins, although it may not fit into memory", __name__)
+            self._begin_queued(beyond_limit=len(self._computing) + 1 - limit)
+        return is_deadlock
 
 
 _pool = ElasticPool(grow_after_s=GROW_AFTER_S)

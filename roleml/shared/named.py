@@ -164,14 +164,15 @@ def _array_content(value: Any) -> Iterator[bytes]:
     """Yield the shape and about 1,000 rows of an array, in small blocks, since it may be a memory map."""
     is_tensor = hasattr(type(value), "detach")
     array = value.detach() if is_tensor else value.__array__()
-    rows = array[:: max(1, len(array) // 1000)] if array.ndim else array
-    yield str(tuple(array.shape)).encode()
+    shape = tuple(array.shape)
+    rows = array[:: max(1, shape[0] // 1000)] if shape else array
+    yield str(shape).encode()
     if not is_tensor and array.dtype.hasobject:
         yield str(rows.tolist()).encode(errors="replace")
         return
-    if not array.ndim:
+    if not shape:
         rows = array[None]
-    step = max(1, _BLOCK_ENTRIES // max(1, math.prod(rows.shape[1:])))
-    for begin in range(0, len(rows), step):
+    step = max(1, _BLOCK_ENTRIES // max(1, math.prod(shape[1:])))
+    for begin in range(0, rows.shape[0], step):
         block = rows[begin : begin + step]
         yield (block.cpu().float().numpy() if is_tensor else block).tobytes()

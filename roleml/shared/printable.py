@@ -12,6 +12,10 @@ from unicodedata import category
 #: The word "password" stays, since messages have it in their examples.
 _LOGIN = re.compile(r"(://[^\s:/]*):(?!password@)\S*@", re.IGNORECASE)
 _NUMBER = re.compile(r"-(\d+\.?\d*|\.\d+)(e[+-]?\d+)?")
+#: In many countries, a spreadsheet begins a new cell at each semicolon.
+_SEMICOLON_BEFORE_FORMULA = re.compile(r';(?=[\s"]*[=+@-])')
+#: `Number` includes the first two, but is slower to check.
+_UNGUARDED = (float, int, type(None), Number)
 
 
 def printable(text: str, *, indent: str | None = None) -> str:
@@ -31,14 +35,13 @@ def as_cell(text: str) -> str:
     """Return the text for a CSV file. It gets an apostrophe if a spreadsheet would run it as a formula."""
     text = printable(text)
     is_formula = text.lstrip().startswith(("=", "+", "-", "@")) and not _NUMBER.fullmatch(text)
-    # In many countries, a spreadsheet begins a new cell at each semicolon.
-    return re.sub(r';(?=[\s"]*[=+@-])', ";'", f"'{text}" if is_formula else text)
+    return _SEMICOLON_BEFORE_FORMULA.sub(";'", f"'{text}" if is_formula else text)
 
 
 def write_rows(file: IO[str], rows: Iterable[Iterable[object]]) -> None:
     """Write rows as CSV. Numbers and None stay as they are, and all else is a text that `as_cell` guards."""
     csv.writer(file, lineterminator="\n").writerows(
-        [each if isinstance(each, Number | None) else as_cell(str(each)) for each in row] for row in rows
+        [each if isinstance(each, _UNGUARDED) else as_cell(str(each)) for each in row] for row in rows
     )
 
 

@@ -357,3 +357,10 @@ def test_no_state_is_kept_for_roles_that_have_ended(actors: Actors, where: str, 
     for n in range(6):
         serve(f"role{n}")
     assert_flat(host, before)
+
+
+def test_an_actor_with_a_label_leaves_without_a_warning(broker_url: str, actors, caplog) -> None:
+    separator = "&" if "?" in broker_url else "?"
+    actors.broker = f"{broker_url}{separator}label=study"
+    actors.start("labelled", {}).stop()
+    assert "declares its queues again" not in caplog.text

@@ -11,6 +11,7 @@ import dataclasses
 import enum
 import struct
 import sys
+import traceback
 import tracemalloc
 import zlib
 from collections import Counter, OrderedDict, deque
@@ -33,6 +34,7 @@ from roleml.messaging.rabbitmq.headers import MalformedError, envelope_of, heade
 from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.validation import Delivery, RejectedError, Validator
 from roleml.messaging.signing import Seals
+from roleml.shared import spool
 from roleml.shared.collections.frozen import OrderedFrozenSet
 
 __all__ = ["TARGETS", "Violation", "checked"]
@@ -81,12 +83,18 @@ _RUNS_CODE = frozenset(
     ("pickle.find_class", "exec", "compile", "import", "os.system", "os.exec", "os.posix_spawn", "os.fork",
      "subprocess.Popen", "ctypes.dlopen", "socket.connect", "open", "os.remove", "os.rename")
 )  # fmt: skip
+_CREATES_SPOOL_FILE = spool._create_file.__code__
 _watching, _ran = [False], list[str]()
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
-    if _watching[0] and event in _RUNS_CODE:
+    if _watching[0] and event in _RUNS_CODE and not _is_creating_spool_file():
         _ran.append(f"{event} {arguments!r}"[:200])
+
+
+def _is_creating_spool_file() -> bool:
+    """Tell whether a large body is getting its file. That function has no arguments to influence."""
+    return any(frame.f_code is _CREATES_SPOOL_FILE for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
 @contextmanager

@@ -3,12 +3,14 @@ from __future__ import annotations
 import itertools
 import math
 import queue
+import sys
 import threading
 import time
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -206,6 +208,41 @@ def test_a_pool_does_not_grow_while_a_job_computes(monkeypatch: pytest.MonkeyPat
     assert tested.limit == 1
     go_on.set()
     assert done.wait(DEADLINE_S)
+
+
+def test_a_pool_does_not_grow_while_a_job_gets_too_little_of_a_processor(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    is_starved = Mock(return_value=True)
+    monkeypatch.setattr(executors, "_is_starved", is_starved)
+    tested = ElasticPool(limit=1, grow_after_s=0.005)
+    done = threading.Event()
+    tested.compute(lambda: done.wait(DEADLINE_S))
+    tested.compute(done.set)
+    wait_until(lambda: is_starved.call_count > 5)
+    assert tested.limit == 1
+    is_starved.return_value = False
+    assert done.wait(DEADLINE_S)
+
+
+def test_linux_tells_a_thread_that_can_run_from_one_that_waits() -> None:
+    assert executors._is_starved(threading.current_thread()) == (sys.platform == "linux")
+    done = threading.Event()
+    thread = threading.Thread(target=done.wait, args=(DEADLINE_S,))
+    thread.start()
+    wait_until(lambda: not executors._is_starved(thread))
+    done.set()
+
+
+def test_only_the_jobs_that_end_a_deadlock_exceed_the_memory_limit(caplog: pytest.LogCaptureFixture) -> None:
+    tested = ElasticPool(limit=1, grow_after_s=0.005)
+    tested.memory_limit = 3
+    together = threading.Barrier(6)
+    for _ in range(5):
+        tested.compute(lambda: together.wait(DEADLINE_S))
+    together.wait(DEADLINE_S)
+    assert tested.limit == 3
+    assert caplog.text.count("may not fit into memory") == 2
 
 
 def test_tasks_of_a_simulation_may_wait_for_each_other_with_locks_of_their_own(

@@ -598,3 +598,8 @@ def require_written(failures: Iterable[str]) -> None:
     """Raise OSError if `unwritten` has found elements, after their actors have stopped."""
     if found := list(failures):
         raise OSError(found[0] + (f" (and {len(found) - 1} more elements)" if found[1:] else ""))
+
+
+def is_stopping(host: object) -> bool:
+    """Return True if a role's host is an actor that has begun to stop, so the role should begin no work."""
+    return isinstance(host, BaseActor) and host._stopping

@@ -13,6 +13,7 @@ from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.idempotency import TaskName
+from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID, as_instance
 from roleml.core.role.base import Role
@@ -138,6 +139,7 @@ class Calls:
         self._roles: dict[str, _Served] = {}
         #: calling role and channel, as the role names them -> their standard forms
         self._origins: dict[tuple[str, str], tuple[RoleInstanceID, str]] = {}
+        self._kept_payloads: dict[str, KeptPayload] = {}
         self._starting = True
         self._leaving = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
@@ -167,6 +169,7 @@ class Calls:
     def remove_role(self, name: str, *, keep_tasks: bool) -> None:
         """Stop serving the role. With ``keep_tasks``, its tasks stay queued until the actor is back."""
         self._roles.pop(name, None)
+        self._kept_payloads.pop(name, None)
         self._origins.clear()
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 
@@ -296,6 +299,18 @@ class Calls:
         mark: HandlerProperties | None = getattr(handler, MARK, None)
         return None if mark is None else mark.parameters
 
+    def keep_payload(self, request: Request) -> None:
+        """Answer the request of a caller to keep one payload of its calls of a task."""
+        channel, payload = request.content
+        name = request.target[1]
+        served, _ = self._find(name, channel, "task")
+        caller = _as_caller(request.source)
+        if served.callers is not None:
+            require_allowed(self._ctx, served.callers, caller, served.address, channel)
+        kept = self._kept_payloads.get(name)
+        if kept is None or (kept.caller, kept.channel, kept.name) != (caller, channel, payload):
+            self._kept_payloads[name] = KeptPayload(caller, channel, payload)
+
     def explain(self, request: Request) -> None:
         """Raise the error that explains why a request to this actor was unroutable."""
         try:
@@ -335,12 +350,28 @@ class Calls:
             message = as_message(request.content)
         except TypeError as e:
             raise _not_a_message(e, target, channel) from None
+        if name in self._kept_payloads or REFERENCE in message.payloads:
+            message = self._with_kept_payload(name, source, channel, message)
         ticket = self._admit(served.control)
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
         return partial(self._run, request, ticket, handler, source, message)
+
+    def _with_kept_payload(
+        self, name: str, caller: RoleInstanceID, channel: str, message: Message
+    ) -> Message:
+        """Return the whole message for the role `name`, and keep the payload that the caller wants kept."""
+        kept = self._kept_payloads.get(name)
+        if kept is not None and kept.caller == caller:
+            if REFERENCE in message.payloads:
+                message = kept.restore(message) or message
+            else:
+                kept.observe(channel, message)
+        if REFERENCE in message.payloads:
+            raise _not_now(NOT_KEPT)
+        return message
 
     def _find(self, name: str, channel: str, kind: str) -> tuple[_Served, MessageHandler]:
         """Return the role of that name, and the handler of the channel."""

@@ -27,10 +27,12 @@ from roleml.core.actor.unsaved import Unsaved, warn_of_unsaved_handlers
 from roleml.core.logs import warn_once
 from roleml.core.role.types import Stateful
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.codec.frame import start_of_buffers
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.accounting.scopes import current_scope
 from roleml.shared.errors import RoleMLError
 from roleml.shared.replacing import replacing
+from roleml.shared.spool import belongs_on_disk, spool
 from roleml.shared.system_errors import explain, require_writable
 
 logger = logging.getLogger("roleml.actor")
@@ -348,7 +350,7 @@ class Checkpoints:
 
     def _content(self, path: Path) -> dict[str, Any]:
         try:
-            file = memoryview(path.read_bytes())
+            file = _private_copy(path)
         except OSError as e:
             raise CheckpointError(f"the checkpoint {path} cannot be read: {e}") from e
         damaged = CheckpointError(f"{path} is damaged, or not a checkpoint; {BEGIN_ANEW}")
@@ -373,6 +375,16 @@ class Checkpoints:
         if content["actor"] != self._actor:
             raise CheckpointError(f"{path} is a checkpoint of actor {content['actor']}, not {self._actor}")
         return {**content, "format": FORMAT}
+
+
+def _private_copy(path: Path) -> memoryview:
+    """Return the content of a checkpoint. A large one is copied to a temporary file, instead of to memory."""
+    if belongs_on_disk(path.stat().st_size):
+        with path.open("rb") as file:
+            copied = spool(iter(partial(file.read, 1 << 20), b""), start_of_buffers(file.peek()))
+        if copied is not None:
+            return copied.view()
+    return memoryview(path.read_bytes())
 
 
 def _nothing() -> None:

@@ -1,4 +1,4 @@
-"""Idempotent tasks: a repeated call does not run the task again, but gets the first result. No I/O."""
+"""Idempotent tasks: a repeated call does not run the task again, but gets the first result."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ logger = logging.getLogger("roleml.managers.task")
 
 #: The key of a stored result: caller, role and channel. A newer result replaces an older one.
 Place = tuple[Address, str, str]
+#: The key of a task, and the frame of its value. A large frame is a view of a temporary file.
+StoredResult = tuple[str, bytes | memoryview]
 #: The limit for stored results. It is needed because callers may invent names of roles.
 MOST_ANSWERS = 1000
 
@@ -57,7 +59,7 @@ class Idempotency:
         self._keeps_answers = keeps_answers
         self._lock = threading.Lock()
         self._running: dict[TaskName, _Running] = {}
-        self._answers: dict[Place, tuple[str, bytes]] = {}
+        self._answers: dict[Place, StoredResult] = {}
 
     def run(
         self,
@@ -138,12 +140,15 @@ class Idempotency:
                     self._answers[task.place] = before
             raise
 
-    def _encoded(self, task: TaskName, value: Any) -> bytes | None:
+    def _encoded(self, task: TaskName, value: Any) -> bytes | memoryview | None:
         try:
-            return self._codec.encode(value).to_frame()
+            body = self._codec.encode(value).on_disk()
         except EncodeError as e:
             logger.warning("cannot save the result of %s.%s: %s", task.role, task.channel, e)
             return None
+        if body.file is None:
+            return body.to_frame()
+        return body.file.view()
 
     @property
     def running(self) -> list[tuple[str, str]]:
@@ -152,7 +157,7 @@ class Idempotency:
             running = list(self._running.items())
             return [(task.caller[0], task_id) for task, each in running for task_id in each.ids]
 
-    def answers(self, role: str) -> dict[Place, tuple[str, bytes]]:
+    def answers(self, role: str) -> dict[Place, StoredResult]:
         """Return the stored results of one role."""
         with self._lock:
             return {place: answer for place, answer in self._answers.items() if place[1] == role}
@@ -162,7 +167,7 @@ class Idempotency:
         with self._lock:
             self._answers = {place: answer for place, answer in self._answers.items() if place[1] != role}
 
-    def restore(self, answers: Mapping[Place, tuple[str, bytes]]) -> None:
+    def restore(self, answers: Mapping[Place, StoredResult]) -> None:
         """Restore the results that an earlier process stored."""
         with self._lock:
             self._answers.update(answers)

@@ -19,6 +19,7 @@ from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.group.calls import GroupCalls, GroupMode
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.handshakes import Handshakes
+from roleml.core.actor.kept_payloads import KEEP
 from roleml.core.actor.members import Members
 from roleml.core.actor.reports import REPORT, Inquiry, Reports
 from roleml.core.actor.runnables import Runnables
@@ -136,6 +137,7 @@ def wire(
         "discontinue": events.discontinue,
         EXPLAIN: calls.explain,
         PARAMETERS: calls.describe,
+        KEEP: calls.keep_payload,
         REPORT: lambda _: report(),
         ACCOUNT: lambda request: mailbox.account.export(*request.content),
         **members.controls(),

@@ -60,6 +60,8 @@ def _accepts(annotation: Any, declared: DeclaredOption, value: Any) -> bool:
 
 
 def _with_plain_numbers(value: Any) -> Any:
+    if type(value) in (int, float, str):  # the checks of protocols below are slow
+        return value
     if hasattr(value, "tolist"):
         value = value.tolist()
     if isinstance(value, Iterable) and not isinstance(value, str):

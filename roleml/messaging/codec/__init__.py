@@ -32,11 +32,13 @@ from roleml.messaging.codec.frame import Body
 from roleml.messaging.codec.registry import Row, Unsupported, shown
 from roleml.messaging.codec.types import PLAIN, ROW_OF_TAG, find_row, load_row, pickle_row, row_of
 from roleml.messaging.exceptions import DecodeError, EncodeError
+from roleml.shared.spool import file_behind
 
-__all__ = ["Body", "Codec", "register_dataclass", "register_named_tuple"]
+__all__ = ["MAPPED_BYTES", "Body", "Codec", "register_dataclass", "register_named_tuple"]
 
 MAX_DEPTH = 100  # of nesting when encoding; when decoding, msgpack's parser refuses more than 1,024
 INLINE_BYTES = 4096  # bytes up to this size travel in the header
+MAPPED_BYTES = 64 << 10  # smaller arrays are copied out of a file, so that a metric does not keep it open
 NO_PICKLE = (
     "a pickled object was received, which could run code here. If every peer is trusted, "
     "set allow_pickle: true in this actor's configuration; else the sender must send data"
@@ -94,11 +96,14 @@ class Codec:
     def decode(self, body: Body, *, refuse_pickle: str = "") -> Any:
         """Decode a new value, which shares nothing with the body or with other decoded values.
 
+        If the body is in a file, large arrays stay there: their pages are loaded when they are read, and
+        copied when they are changed.
+
         Raises DecodeError for any bytes that are not a value of the type table. It runs no code from the
         body, imports no module that it names, and allocates memory only in proportion to its size.
         `refuse_pickle` is the reason if this body must not contain a pickle, although others may.
         """
-        source = _Incoming(refuse_pickle if self.allow_pickle else NO_PICKLE, body.buffers, self._usual)
+        source = _Incoming(refuse_pickle if self.allow_pickle else NO_PICKLE, body, self._usual)
         try:
             if len(body.header) > CHECKED_BYTES:
                 _check_complete(body.header)
@@ -193,6 +198,11 @@ class _Outgoing:
     def octets(self, value: bytes) -> Any:
         return value if len(value) <= INLINE_BYTES else self.row(row_of(bytes), value)
 
+    def view(self, value: memoryview) -> Any:
+        if file_behind(value) is None:
+            return self.octets(value.tobytes())
+        return self.row(row_of(bytes), value)  # it cannot change, so it needs no copy
+
     def items(self, values: Collection[Any]) -> list[Any]:
         if PLAIN.issuperset(map(type, values)):
             return list(values)
@@ -220,7 +230,7 @@ _NATIVE: dict[type[Any], Callable[[_Outgoing, Any], Any]] = {
     dict: _Outgoing.mapping,
     list: _Outgoing.items,
     bytes: _Outgoing.octets,
-    memoryview: lambda out, view: out.octets(view.tobytes()),
+    memoryview: _Outgoing.view,
     **{
         type(view): _Outgoing.items
         for mapping in (dict[Any, Any](), OrderedDict[Any, Any]())
@@ -235,11 +245,13 @@ _NATIVE: dict[type[Any], Callable[[_Outgoing, Any], Any]] = {
 class _Incoming:
     """The decoding of one body; see `registry.Decoding`."""
 
-    __slots__ = ("_buffers", "_open_tags", "_usual", "refuse_pickle")
+    __slots__ = ("_buffers", "_is_private", "_open_tags", "_usual", "refuse_pickle")
 
-    def __init__(self, refuse_pickle: str, buffers: tuple[memoryview, ...], usual: _Usual | None) -> None:
+    def __init__(self, refuse_pickle: str, body: Body, usual: _Usual | None) -> None:
         self._usual = usual
         self.refuse_pickle = refuse_pickle
+        self._is_private = body.file is not None
+        buffers = body.private_buffers() if self._is_private else body.buffers
         self._buffers: list[memoryview | None] = list(buffers)
         self._open_tags = 0
 
@@ -267,6 +279,9 @@ class _Incoming:
             raise DecodeError(f"buffer {index} is used twice")
         self._buffers[index] = None
         return memory
+
+    def may_keep(self, buffer: memoryview) -> bool:
+        return self._is_private and buffer.nbytes >= MAPPED_BYTES
 
     def blob(self, part: Any) -> bytes | memoryview:
         return part if type(part) is bytes else self.buffer(part)

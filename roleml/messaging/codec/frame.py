@@ -10,10 +10,11 @@ import contextlib
 import mmap
 import struct
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 
 from roleml.messaging.exceptions import DecodeError
+from roleml.shared.spool import SpoolFile, belongs_on_disk, file_behind, spool
 
 _MAGIC = b"RMLb"
 _VERSION = 1
@@ -34,6 +35,8 @@ class Body:
     buffers: tuple[memoryview, ...] = ()
     pickled: bool = False
     pickles: tuple[str, ...] = ()
+    #: the temporary file that begins with this body's frame, if the buffers are views of one
+    file: SpoolFile | None = field(default=None, kw_only=True)
 
     @property
     def nbytes(self) -> int:
@@ -44,11 +47,26 @@ class Body:
 
     def snapshot(self) -> Body:
         """Return the same body with its own memory. Each buffer that may change is copied once."""
-        if not self.buffers:
+        if not self.buffers or self.file is not None:
             return self
         return Body(
             self.header, tuple(_frozen(buffer) for buffer in self.buffers), self.pickled, self.pickles
         )
+
+    def on_disk(self) -> Body:
+        """Return a copy of a large body in a temporary file. Otherwise, or without a disk, return self."""
+        if self.file is not None or not belongs_on_disk(self.nbytes):
+            return self
+        file = spool(self.parts(), start_of_buffers(next(self.parts())))
+        if file is None:
+            return self
+        return Body.from_frame(file.view())
+
+    def private_buffers(self) -> tuple[memoryview, ...]:
+        """Map the buffers of a body with a `file` anew. Writes to them change neither it nor other maps."""
+        assert self.file is not None
+        size = sum(map(len, self.parts()))
+        return Body.from_frame(self.file.view(writable=True)[:size]).buffers
 
     def parts(self) -> Iterator[bytes | memoryview]:
         """Yield the pieces of the frame in order, without copying buffers."""
@@ -90,10 +108,18 @@ class Body:
         if ends[-1] != view.nbytes:
             raise DecodeError(f"the frame announces {ends[-1]} bytes but has {view.nbytes}")
         buffers = tuple(view[begin:end] for begin, end in pairwise(ends))
-        return cls(bytes(view[start : ends[0]]), buffers)
+        return cls(bytes(view[start : ends[0]]), buffers, file=file_behind(view))
 
     def __repr__(self) -> str:
         return f"<Body of {self.nbytes} bytes: header {len(self.header)}, {len(self.buffers)} buffers>"
+
+
+def start_of_buffers(beginning: bytes | memoryview) -> int:
+    """Return the position of the first buffer, given the beginning of a frame, or 0 if that is too short."""
+    if len(beginning) < _PREFIX.size:
+        return 0
+    _, _, count, header_size = _PREFIX.unpack_from(beginning)
+    return int(_PREFIX.size + 8 * count + header_size)
 
 
 def huge_pages(nbytes: int) -> mmap.mmap | None:

@@ -41,7 +41,13 @@ def _array_parts(value: np.ndarray[Any, Any], out: Encoding) -> Iterable[Any]:
 def _array(parts: list[Any], source: Decoding) -> np.ndarray[Any, Any]:
     description, shape, index = parts
     dtype, buffer = _dtype(description), source.buffer(index)
-    value: np.ndarray[Any, Any] = np.empty(checked_shape(shape, dtype.itemsize, buffer), dtype)
+    size = checked_shape(shape, dtype.itemsize, buffer)
+    value: np.ndarray[Any, Any]
+    if source.may_keep(buffer):
+        value = np.ndarray(size, dtype, np.frombuffer(buffer, np.uint8))
+        if value.flags.aligned:
+            return value
+    value = np.empty(size, dtype)
     value.reshape(-1).view(np.uint8).data[:] = buffer
     return value
 

@@ -55,6 +55,9 @@ class Decoding(Protocol):
     def buffer(self, index: Any) -> memoryview:
         """Return the buffer with that number, once. So a small header cannot cause many copies."""
 
+    def may_keep(self, buffer: memoryview) -> bool:
+        """Return True if a value may use this buffer as its own memory, instead of copying it."""
+
     def blob(self, part: Any) -> bytes | memoryview:
         """Return the bytes that `Encoding.blob` sent."""
 

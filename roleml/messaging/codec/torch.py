@@ -27,10 +27,10 @@ def row_of_type(kind: type[Any]) -> Row | None:
 def _tensor_parts(value: torch.Tensor, out: Encoding) -> Iterable[Any]:
     if value.layout is not torch.strided or value.is_quantized or value.is_meta:
         raise Unsupported(f"it is not a dense tensor ({value.layout}, {value.dtype}, {value.device})")
-    return [str(value.dtype), list(value.shape), out.buffer(_memory(value))]
+    return [str(value.dtype), list(value.shape), out.buffer(memory_of(value))]
 
 
-def _memory(value: torch.Tensor) -> memoryview:
+def memory_of(value: torch.Tensor) -> memoryview:
     """Return the values in C order, without a copy if the tensor's memory has that order already."""
     if not value.numel():  # its strides are arbitrary, and then torch refuses a view as bytes
         return memoryview(b"")
@@ -38,7 +38,8 @@ def _memory(value: torch.Tensor) -> memoryview:
         if value.dtype in _IN_NUMPY:  # one operation of torch, since each lets other threads take over
             return value.numpy(force=True).ravel().view(np.uint8).data
         dense = value.detach().cpu().resolve_conj().resolve_neg().contiguous()
-        return dense.reshape(-1).view(torch.uint8).numpy().data
+        flat = dense.as_strided([dense.numel()], [1])  # `reshape` would keep any stride of a single value
+        return flat.view(torch.uint8).numpy().data
     except RuntimeError as error:
         raise Unsupported(f"its memory cannot be read: {error}") from error
 
@@ -51,6 +52,10 @@ def _tensor(parts: list[Any], source: Decoding) -> torch.Tensor:
     size = checked_shape(shape, dtype.itemsize, buffer)
     if not buffer.nbytes:
         return torch.empty(size, dtype=dtype, device="cpu")
+    if source.may_keep(buffer):
+        mapped = torch.frombuffer(buffer, dtype=dtype)
+        if mapped.data_ptr() % dtype.itemsize == 0:
+            return mapped.resize_(size)
     memory = np.empty(
         buffer.nbytes, np.uint8
     )  # numpy asks for huge pages: up to four times as fast as torch.empty

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.codec import Body
-from roleml.messaging.codec.frame import huge_pages
+from roleml.messaging.codec.frame import huge_pages, start_of_buffers
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -28,6 +28,7 @@ from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.transport import Arriving
 from roleml.shared.deadline import StopDeadline
+from roleml.shared.spool import SpoolFile, belongs_on_disk, warn_of_fallback
 
 try:
     from zlib_ng.zlib_ng import crc32
@@ -76,7 +77,7 @@ def _pieces(parts: list[memoryview]) -> Iterator[bytes]:
 
 
 class Assembly:
-    """The memory of a body whose chunks are arriving.
+    """A body whose chunks are arriving. A large one goes to a temporary file, as long as the disk has room.
 
     ``total`` is not trusted: a wrong type is ignored, and a wrong size does no harm. If it is too large, this
     only costs virtual memory.
@@ -85,18 +86,25 @@ class Assembly:
     __slots__ = ("_filled", "_memory", "total")
 
     def __init__(self, total: Any = None) -> None:
-        self._memory: bytearray | mmap.mmap = bytearray()
+        self._memory: bytearray | mmap.mmap | SpoolFile = bytearray()
         self._filled = 0
         self.total = total if isinstance(total, int) else None
-        if isinstance(total, int) and total >= HUGE_BYTES and (pages := huge_pages(total)) is not None:
-            self._memory = pages
 
     def __len__(self) -> int:
         return self._filled
 
     def append(self, chunk: bytes) -> None:
         end = self._filled + len(chunk)
-        if isinstance(self._memory, bytearray):
+        if not self._filled:
+            self._memory = _storage_for(self.total or 0, chunk)
+        if isinstance(self._memory, SpoolFile):
+            try:
+                self._memory.append(chunk)
+            except OSError as error:
+                warn_of_fallback(error)
+                self._memory = self._memory.read()
+                self._memory += chunk
+        elif isinstance(self._memory, bytearray):
             self._memory += chunk
         elif end <= len(self._memory):
             self._memory[self._filled : end] = chunk
@@ -107,7 +115,21 @@ class Assembly:
 
     def frame(self) -> memoryview:
         """Return the received chunks. No others can be added afterwards."""
+        if isinstance(self._memory, SpoolFile):
+            return self._memory.view()
         return memoryview(self._memory)[: self._filled]
+
+
+def _storage_for(total: int, first_chunk: bytes) -> bytearray | mmap.mmap | SpoolFile:
+    """Return an empty file or new memory for a body of the announced size."""
+    if first_chunk and belongs_on_disk(total):
+        try:
+            return SpoolFile(start_of_buffers(first_chunk))
+        except OSError as error:
+            warn_of_fallback(error)
+    if total >= HUGE_BYTES:
+        return huge_pages(total) or bytearray()
+    return bytearray()
 
 
 @dataclass(eq=False)

@@ -212,7 +212,7 @@ class Outbound:
             routes.append(_Route(topology.CALL, key, headers, dict(list(uses.items())[some])))
         if not keeps:
             return self._upload(body, routes, persistent=messages[0].persistent)
-        body = body.snapshot()
+        body = body.on_disk().snapshot()
         reference = self._upload(body, routes, kept=True)
         open_ = [(envelope.target[0], envelope.id) for envelope in envelopes]
         self._uploads.keep(reference.transfer, self._name, body, uses, open_, task=kind is Kind.TASK)

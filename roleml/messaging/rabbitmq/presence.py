@@ -282,6 +282,7 @@ class LastWills:
         self._user = user
         self._boots = boots
         self._queue = self._key = ""
+        self._consumer_tag = topology.labelled_tag("wills", connection.label)
         self._channel: pika.channel.Channel | None = None
         self._held: dict[str, int] = {}
 
@@ -294,15 +295,14 @@ class LastWills:
             partial(admin.queue_declare, queue, durable=True, arguments=arguments),
             partial(admin.queue_bind, queue, topology.CALL, self._key),
         )
-        tag = topology.labelled_tag("wills", self._connection.label)
-        yield partial(channel.basic_consume, queue, self._take, consumer_tag=tag)
+        yield partial(channel.basic_consume, queue, self._take, consumer_tag=self._consumer_tag)
         self._connection.later(RENEWED_S, partial(self._renew, channel))
 
     def delete(self, admin: pika.channel.Channel) -> Steps:
         """Delete the queue after all actors have left."""
         channel, self._channel = self._channel, None
         if channel is not None and channel.is_open:
-            yield partial(channel.basic_cancel, "wills")  # otherwise, the broker would report the deletion
+            yield partial(channel.basic_cancel, self._consumer_tag)  # or the broker reports the deletion
             yield partial(admin.queue_delete, self._queue)
 
     def write(self, actor: str) -> None:

@@ -153,13 +153,21 @@ def test_a_kept_task_is_reported_as_accepted_if_it_takes_long_or_fails(
     assert sent[3:] == [Kind.ACCEPTED, Kind.RESULT]
 
 
+def bodies_in_memory() -> dict[int, Body]:
+    gc.collect()
+    return {id(each): each for each in gc.get_objects() if type(each) is Body}
+
+
 class Keeper(Role):
-    """A role that measures, inside its handlers, the largest message body that is still in memory."""
+    """A role that measures, inside its handlers, the largest new message body that is still in memory."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._of_other_tests = bodies_in_memory()
 
     def _bodies(self, payloads: Any) -> tuple[int, int]:
-        gc.collect()
-        bodies = [each for each in gc.get_objects() if type(each) is Body]
-        return len(payloads["weights"]), max((body.nbytes for body in bodies), default=0)
+        sizes = [body.nbytes for key, body in bodies_in_memory().items() if key not in self._of_other_tests]
+        return len(payloads["weights"]), max(sizes, default=0)
 
     @Service
     def look(self, _: Any, args: Any, payloads: Any) -> tuple[int, int]:

@@ -158,7 +158,7 @@ def test_an_actor_is_connected_if_its_ping_is_not_returned(alice: Timed, returne
 
 
 def test_an_actor_has_one_will_which_is_renewed_until_it_leaves() -> None:
-    connection, admin, channel = Mock(), Mock(), Mock()
+    connection, admin, channel = Mock(label="study"), Mock(), Mock()
     wills = LastWills(connection, "user", {"a": "boot"})
     wills.write("a")
     for step in wills.declare(admin, channel, "queue"):
@@ -185,6 +185,6 @@ def test_an_actor_has_one_will_which_is_renewed_until_it_leaves() -> None:
     for step in [*wills.delete(admin), *wills.delete(admin)]:
         step()
     assert (channel.basic_cancel.call_args_list, admin.queue_delete.call_args_list) == (
-        [call("wills")],
+        [call("wills for study")],
         [call("queue")],
     )

@@ -1,0 +1,83 @@
+"""Payloads that a role's actor keeps for a later task, so that the caller need not send them twice.
+
+1. With the control `KEEP`, a caller asks for one payload of its calls of a task to be kept. An actor of an
+   earlier release refuses this, and so never gets a reference.
+2. A later task of that caller has a `PayloadReference` in place of the same value.
+3. The actor puts the value back before the role sees the message. If it no longer has the value, it refuses
+   the task, and the caller repeats the call with the whole message.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.role.types import Message
+from roleml.messaging.codec import Body, Codec, register_dataclass
+from roleml.messaging.exceptions import EncodeError
+
+#: The control for step 1. Content: the name of the task, and that of the payload.
+KEEP = "keep-payload"
+#: the name of the payload that is a `PayloadReference`
+REFERENCE = "rml_reference"
+#: The refusal in step 3. Callers recognise it by this text.
+NOT_KEPT = "the payload of an earlier call is no longer kept, and has to be sent again"
+
+
+@register_dataclass
+@dataclass(frozen=True)
+class PayloadReference:
+    """The name and the hash of a payload. An earlier release cannot decode this class, and runs no task."""
+
+    name: str
+    digest: str
+
+    @staticmethod
+    def of(name: str, encoded: Body) -> PayloadReference:
+        digest = hashlib.sha256()
+        for part in encoded.parts():
+            digest.update(part)
+        return PayloadReference(name, digest.hexdigest())
+
+
+def encode_payload(message: Message, name: str) -> Body | None:
+    """Encode one payload without copying its arrays. Return None if it is absent, or needs a pickle."""
+    if name not in message.payloads:
+        return None
+    try:
+        return Codec().encode(message.payloads[name])
+    except EncodeError:
+        return None
+
+
+def replace_payload(message: Message, old_name: str, name: str, value: object) -> Message:
+    """Return a message with another payload at the same position, since a secure sum signs their order."""
+    payloads = ((name, value) if item[0] == old_name else item for item in message.payloads.items())
+    return Message(message.args, dict(payloads))
+
+
+class KeptPayload:
+    """The payload `name` of the last call of the task `channel` by one caller. A role has at most one."""
+
+    def __init__(self, caller: RoleInstanceID, channel: str, name: str) -> None:
+        self.caller = caller
+        self.channel = channel
+        self.name = name
+        self._kept: dict[PayloadReference, Body] = {}
+
+    def observe(self, channel: str, message: Message) -> None:
+        """Keep a copy of the payload of a new call, or forget the old one if another task has replaced it."""
+        if self.name not in message.payloads:
+            return
+        self._kept = {}
+        body = encode_payload(message, self.name) if channel == self.channel else None
+        if body is not None:
+            self._kept = {PayloadReference.of(self.name, body): body.on_disk().snapshot()}
+
+    def restore(self, message: Message) -> Message | None:
+        """Return a message with the payload in place of its reference, once; or None if it is not kept."""
+        body = self._kept.pop(message.payloads[REFERENCE], None)
+        if body is None:
+            return None
+        return replace_payload(message, REFERENCE, self.name, Codec().decode(body))
