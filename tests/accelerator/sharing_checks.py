@@ -30,7 +30,10 @@ class Watch(nn.Module):
     """A layer that records the device of its input, the current device, and the memory in use."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        seen.append((str(x.device), str(torch.zeros(1).to(NAME).device), allocated_bytes()))
+        current = "cpu"
+        if str(x.device) != "cpu":  # clients on the CPU run side by side, so they must leave the device alone
+            current = str(torch.zeros(1).to(NAME).device)
+        seen.append((str(x.device), current, allocated_bytes()))
         return x
 
 

@@ -16,7 +16,7 @@ the largest term. A different order then changes the rounded result only if the 
 middle between two floats.
 
 The memory is at most 16 bytes per element, regardless of the number of terms. Most additions of float32 terms
-are exact, and a block of elements without a rounding error needs only the 8 bytes of `high`.
+are exact. So `low` is stored as a sparse array, and such a sum needs little more than the 8 bytes of `high`.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ import numpy.typing as npt
 
 # The number of elements to process at a time, so that TwoSum's temporary arrays fit in the processor's cache.
 BLOCK = 1 << 14
+# A block of `low` is sparse as long as at most this share of its elements has a rounding error.
+_SPARSE_SHARE = 0.25
 
 
 class ArraySum:
@@ -39,6 +41,8 @@ class ArraySum:
         self._high = np.zeros(math.prod(shape))
         #: by their first index, the blocks of `low` that have had a rounding error
         self._low: dict[int, npt.NDArray[np.float64]] = {}
+        #: for each sparse block of `low`, the positions of its values
+        self._positions: dict[int, npt.NDArray[np.uint16]] = {}
         self._is_empty = True
 
     def add(self, term: npt.NDArray[Any], weight: float = 1.0) -> None:
@@ -64,11 +68,21 @@ class ArraySum:
                 high -= np.subtract(total, moved, out=moved)
                 value += high
                 high[:] = total
-                if start in self._low:
+                if start in self._low and start not in self._positions:
                     self._low[start] += value
                 elif (value != 0).any():
-                    self._low[start] = value
+                    self._add_to_sparse_block(start, value)
         self._is_empty = False
+
+    def _add_to_sparse_block(self, start: int, errors: npt.NDArray[np.float64]) -> None:
+        """Add rounding errors to a block of `low` that is empty or sparse. This may keep their array."""
+        if start in self._positions:
+            errors[self._positions.pop(start)] += self._low[start]
+        positions = np.flatnonzero(errors != 0)
+        if len(errors) == BLOCK and len(positions) <= _SPARSE_SHARE * BLOCK:
+            self._positions[start] = positions.astype(np.uint16)
+            errors = errors[positions]
+        self._low[start] = errors
 
     def parts(self) -> list[npt.NDArray[np.float64]]:
         """Return two new arrays whose sum is this one, without rounding. Another sum can add them."""
@@ -90,4 +104,8 @@ class ArraySum:
 
     def _error(self, start: int) -> npt.NDArray[np.float64]:
         """Return a block of `low`. If a sum is infinite, the recorded error is NaN and has no meaning."""
-        return np.where(np.isfinite(self._high[start : start + BLOCK]), self._low[start], 0.0)
+        low = self._low[start]
+        if start in self._positions:
+            low = np.zeros(BLOCK)
+            low[self._positions[start]] = self._low[start]
+        return np.where(np.isfinite(self._high[start : start + BLOCK]), low, 0.0)

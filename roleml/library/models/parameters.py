@@ -125,13 +125,15 @@ def non_finite_names(params: Any) -> set[Any]:
 
 
 def size_of(value: Any) -> int:
-    """Return the total size of all arrays and tensors in a value, in bytes."""
+    """Return the total size of all arrays and tensors in a value, in bytes. Sparse ones count as dense."""
     if isinstance(value, Mapping):
         return sum(size_of(item) for item in value.values())
     if isinstance(value, list | tuple):
         return sum(size_of(item) for item in value)
-    if isinstance(value, np.ndarray | np.generic) or is_tensor(value):
+    if isinstance(value, np.ndarray | np.generic):
         return int(value.nbytes)
+    if is_tensor(value):
+        return int(value.numel() * value.element_size())
     return 0
 
 

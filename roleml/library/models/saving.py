@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import json
 import logging
+import struct
+from collections.abc import Mapping
 from typing import IO, Any
 
 import torch
 from safetensors.torch import save
 
+from roleml.library.models.parameters import views_of
+from roleml.messaging.codec.torch import memory_of
+
 logger = logging.getLogger("roleml.models")
+
+#: the start of a file: the size of its JSON header, which is padded to a multiple of the same 8 bytes
+_HEADER_SIZE = struct.Struct("<Q")
 
 
 def write_safetensors(model: Any, file: IO[bytes]) -> None:
@@ -17,12 +26,8 @@ def write_safetensors(model: Any, file: IO[bytes]) -> None:
     The format is for dense tensors. Anything else, such as the extra state of a module, is left out with a
     warning. In a configuration, this is `serializer: safetensors`.
     """
-    params = model.get_params()
-    stored = {
-        name: value.detach().cpu().contiguous().clone()
-        for name, value in params.items()
-        if _can_be_stored(value)
-    }
+    params = views_of(model) or model.get_params()
+    stored = {name: value for name, value in params.items() if _can_be_stored(value)}
     omitted = params.keys() - stored.keys()
     if omitted:
         logger.warning(
@@ -30,7 +35,28 @@ def write_safetensors(model: Any, file: IO[bytes]) -> None:
             "use update_params",
             ", ".join(sorted(omitted)),
         )
-    file.write(save(stored, metadata={"format": "pt"}))
+    _write_tensors(stored, file)
+
+
+def _write_tensors(tensors: Mapping[str, torch.Tensor], file: IO[bytes]) -> None:
+    """Write the bytes of `safetensors.torch.save`, straight from the memory of one tensor after the other.
+
+    That function copies the model twice, and `save_file` takes neither an open file nor tied weights. So the
+    package only makes the header, with the order of the tensors and the names of their types.
+    """
+    empty = {name: torch.empty(0, dtype=tensor.dtype) for name, tensor in tensors.items()}
+    header = json.loads(save(empty, metadata={"format": "pt"})[_HEADER_SIZE.size :])
+    names = [name for name in header if name in tensors]
+    offset = 0
+    for name in names:
+        tensor = tensors[name]
+        header[name].update(shape=list(tensor.shape), data_offsets=[offset, offset + tensor.nbytes])
+        offset += tensor.nbytes
+    text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
+    text += b" " * (-len(text) % _HEADER_SIZE.size)
+    file.write(_HEADER_SIZE.pack(len(text)) + text)
+    for name in names:
+        file.write(memory_of(tensors[name]))
 
 
 def _can_be_stored(value: Any) -> bool:

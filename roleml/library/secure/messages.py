@@ -121,7 +121,10 @@ def digest(*values: Any) -> bytes:
 
 def request_digest(request: Any) -> bytes:
     """Return the SHA-256 of values that came in a message, such as a model and options."""
-    return hashlib.sha256(Codec().encode(request).to_frame()).digest()
+    checksum = hashlib.sha256()
+    for part in Codec().encode(request).parts():
+        checksum.update(part)
+    return checksum.digest()
 
 
 def least_threshold(clients: int) -> int:

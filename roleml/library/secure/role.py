@@ -18,6 +18,7 @@ from roleml.library.floors import floors
 from roleml.library.secure import KEYS, THRESHOLD
 from roleml.library.secure.messages import Alarm, ForgeryError, Receipt, request_digest, require_cryptography
 from roleml.library.secure.vector import BITS, Arrays, checked, fields_of
+from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.shared.errors import option_error
 
 if TYPE_CHECKING:
@@ -80,6 +81,8 @@ class HeldTerms:
                 text = f"its rule 'requires' needs {sites} sites in a secure sum"
                 role.require(len({name.partition("/")[0] for name in request["plan"].keys}) >= sites, text)
             elif phase == "mask":
+                if sum(array.nbytes for array in self.arrays.values()) >= LARGE_BYTES:
+                    return_freed_memory()  # of the trained weights, before the masked values take more
                 self.arrays = {}
             elif phase == "unmask":
                 self.side = None

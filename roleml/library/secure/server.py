@@ -75,6 +75,7 @@ class ServerSide:
     def result(self) -> Arrays:
         """Remove the masks, and return the sum. Call it once. Raises ForgeryError if shares are wrong."""
         session = self._graph.session
+        streams = []
         for name in self._boxes:
             holders = self._among(self._shares, name)[: self._graph.needed]
             secret = combine({self._graph.points[holder]: self._shares[holder][name] for holder in holders})
@@ -90,7 +91,8 @@ class ServerSide:
                 ]
             if not genuine:
                 raise ForgeryError(f"the shares of {name} do not give its secret: one of them was changed")
-            self._sum.mask([(sign, mask_stream(each, session)) for sign, each in masks])
+            streams += [(sign, mask_stream(each, session)) for sign, each in masks]
+        self._sum.mask(streams)
         return self._sum.arrays(len(self.survivors))
 
     def _take_boxes(self, client: str, boxes: Any) -> None:

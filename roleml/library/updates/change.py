@@ -6,6 +6,11 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from roleml.library.updates.gaussian import length
+from roleml.library.updates.rows import (
+    MOST_IN_ONE_PIECE,
+    elementwise,
+)
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
 
@@ -17,11 +22,13 @@ class Delta(Step):
 
     stage: ClassVar[Stage] = Stage.CHANGE
     summable: ClassVar[bool] = True
+    _reads_blocks = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
-        change = values - transfer.layout.row
-        transfer.metrics["update_norm"] = float(np.linalg.norm(change))
+        change = elementwise(np.subtract, values, transfer.layout.known)
+        norm = length(change) if change.size > MOST_IN_ONE_PIECE else np.linalg.norm(change)
+        transfer.metrics["update_norm"] = float(norm)
         return change, None
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
-        return transfer.layout.row + values
+        return elementwise(np.add, values, transfer.layout.known)

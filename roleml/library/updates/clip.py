@@ -7,6 +7,9 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from roleml.library.updates.gaussian import length
+from roleml.library.updates.rows import (
+    elementwise,
+)
 from roleml.library.updates.step import Array, Cohort, Stage, Step, Transfer
 from roleml.shared.errors import option_error
 
@@ -27,6 +30,7 @@ class Clip(Step):
 
     stage: ClassVar[Stage] = Stage.CLIP
     summable: ClassVar[bool] = True
+    _reads_blocks = True
     call_of_merged = "optional"
 
     def __init__(self, norm: float, quantile: float | None = None) -> None:
@@ -65,7 +69,10 @@ class Clip(Step):
 
     def _limited(self, values: Array, norm: float) -> Array:
         most = self.norm * (1 - MARGIN)
-        return values if norm <= most else values * values.dtype.type(most / norm)
+        if norm <= most:
+            return values
+        factor = values.dtype.type(most / norm)
+        return elementwise(lambda block: block * factor, values)
 
     def merged(self, change: Array, cohort: Cohort) -> Array:
         if self.quantile is not None:

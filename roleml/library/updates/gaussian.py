@@ -25,7 +25,7 @@ GRID_BITS = 30
 def add_noise(values: npt.NDArray[Any], deviation: float) -> npt.NDArray[Any]:
     """Return a row of numbers plus Gaussian noise with the given standard deviation."""
     grid = 2.0 ** (math.frexp(deviation)[1] - GRID_BITS)
-    noisy = np.empty_like(values)
+    noisy = np.empty(values.shape, values.dtype)
     for start in range(0, len(values), BLOCK):
         part = values[start : start + BLOCK]
         total = _normal(len(part))

@@ -14,6 +14,12 @@ from roleml.library.models.arrays import as_array, as_like, is_float, is_tensor,
 from roleml.library.models.bases import Kind
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import validate_update
+from roleml.library.updates.rows import (
+    MOST_IN_ONE_PIECE,
+    Row,
+    concatenated,
+    in_one_piece,
+)
 
 Array = npt.NDArray[Any]
 
@@ -46,6 +52,11 @@ class Layout:
     @cached_property
     def row(self) -> Array:
         """The numbers of the known model. Do not modify them."""
+        return in_one_piece(self.known)
+
+    @cached_property
+    def known(self) -> Row:
+        """The same numbers as `row`. For a large model, they are a `LazyRow`, which is not a copy."""
         return self._row_of(self.model)
 
     @property
@@ -67,10 +78,15 @@ class Layout:
         Raises:
             ValueError: the parameters do not fit the model.
         """
+        row, others = self.split_lazily(params)
+        return in_one_piece(row), others
+
+    def split_lazily(self, params: Any) -> tuple[Row, list[Any]]:
+        """Work like `split`, but return the numbers of a large model as a `LazyRow`."""
         params = validate_update(params, self.model, unchecked=self._whole)
         return self._row_of(params), self._beside(params)
 
-    def join(self, row: Array, others: list[Any]) -> Any:
+    def join(self, row: Row, others: list[Any]) -> Any:
         """Return parameters with the types of the model. They may share the memory of the row.
 
         Raises:
@@ -114,7 +130,9 @@ class Layout:
         beside = [_new(leaf, like) for in_row, leaf, like in each if not in_row]
         return [*beside, *(params[name] for name in self._whole)]
 
-    def _row_of(self, params: Any) -> Array:
+    def _row_of(self, params: Any) -> Row:
+        if self.size > MOST_IN_ONE_PIECE:
+            return concatenated(self._row_leaves(params), self._type)
         rows = [as_array(each).reshape(-1) for each in self._row_leaves(params)]
         return np.concatenate(rows, dtype=self._type) if rows else np.empty(0, self._type)
 

@@ -39,6 +39,7 @@ class Noise(Step):
 
     stage: ClassVar[Stage] = Stage.NOISE
     summable: ClassVar[bool] = True
+    _reads_blocks = True
     call_of_merged = "optional"
     private: ClassVar[bool] = True
 

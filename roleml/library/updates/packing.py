@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from roleml.library.updates.rows import LazyRow, Row, blocks_of
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
 #: Smaller arrays are left as they are.
@@ -24,6 +25,7 @@ class Zstd(Step):
     """
 
     stage: ClassVar[Stage] = Stage.PACK
+    _reads_blocks = True
 
     def __init__(self) -> None:
         try:
@@ -55,11 +57,9 @@ class Zstd(Step):
     def _packed(self, value: Any) -> Any:
         if isinstance(value, list | tuple):
             return [self._packed(each) for each in value]
-        if not isinstance(value, np.ndarray) or value.nbytes < LEAST_BYTES:
+        if not isinstance(value, np.ndarray | LazyRow) or value.size * value.dtype.itemsize < LEAST_BYTES:
             return value
-        # the first bytes of all numbers, then the second ones, and so on: signs and exponents are alike
-        planes = np.ascontiguousarray(value.view(np.uint8).reshape(-1, value.itemsize).T)
-        packed = np.frombuffer(self._zstd.compress(planes, level=LEVEL), np.uint8)
+        packed = np.frombuffer(self._zstd.compress(_byte_planes(value), level=LEVEL), np.uint8)
         return {"zstd": packed, "type": value.dtype.str, "size": len(value)}
 
     def _unpacked(self, value: Any, most: int) -> Any:
@@ -79,3 +79,14 @@ class Zstd(Step):
             raise ValueError(f"an array cannot be decompressed: {error}") from error
         array: Array = np.frombuffer(planes, np.uint8).reshape(-1, size).T.copy().view(kind).reshape(-1)
         return array
+
+
+def _byte_planes(row: Row) -> Array:
+    """Return the first bytes of all numbers, then the second ones, and so on, since exponents are alike."""
+    width = row.dtype.itemsize
+    if not isinstance(row, LazyRow):
+        return np.ascontiguousarray(row.view(np.uint8).reshape(-1, width).T)
+    planes = np.empty((width, row.size), np.uint8)
+    for start, block in blocks_of(row):
+        planes[:, start : start + len(block)] = _byte_planes(block)
+    return planes

@@ -25,6 +25,12 @@ from roleml.library.updates.layout import Array, Layout
 from roleml.library.updates.noise import Noise
 from roleml.library.updates.packing import Zstd
 from roleml.library.updates.rounding import Half, Int4, Int8
+from roleml.library.updates.rows import (
+    Row,
+    elementwise,
+    in_one_piece,
+    lazy_if_long,
+)
 from roleml.library.updates.secure import SecureSum
 from roleml.library.updates.selection import LowRank, RandomK, TopK
 from roleml.library.updates.step import Cohort, Stage, Step, Transfer
@@ -322,11 +328,11 @@ class Pipeline:
         if all(declared(step, "call_of_merged") == "unused" for step in self.steps):
             return params
         layout = self.layout_of(model)
-        row, others = layout.split(params)
-        change = row - layout.row
+        row, others = layout.split_lazily(params)
+        change = in_one_piece(elementwise(np.subtract, row, layout.known))
         for step in reversed(self.steps):
             change = step.merged(change, cohort)
-        return layout.join(layout.row + change, others)
+        return layout.join(elementwise(np.add, lazy_if_long(change), layout.known), others)
 
     def abandoned(self, cohort: Cohort) -> None:
         """Tell the steps that a secure sum has failed."""
@@ -363,7 +369,7 @@ class Pipeline:
         if self.secure:
             raise ValueError(f"{role.id} packs single updates, which 'secure-sum' forbids; use EpochTrainer")
         values, others, transfer = self._encoded(params, model, role)
-        packed = Packed(self.names, values, transfer.extras, others)
+        packed = Packed(self.names, in_one_piece(values), transfer.extras, others)
         metrics = {"model_bytes": transfer.metrics["model_bytes"]} if self.private else transfer.metrics
         return packed, {**metrics, "update_bytes": packed.nbytes}
 
@@ -374,20 +380,21 @@ class Pipeline:
         if isinstance(self.steps[0], Delta):
             change = self._decoded(values, transfer, 1, len(self.steps))
         else:
-            change = self._decoded(values, transfer, 0, len(self.steps)) - transfer.layout.row
-        return self.secure.terms(change, others, transfer.layout, samples)
+            decoded = lazy_if_long(self._decoded(values, transfer, 0, len(self.steps)))
+            change = elementwise(np.subtract, decoded, transfer.layout.known)
+        return self.secure.terms(_row_for(self.secure, change), others, transfer.layout, samples)
 
-    def _encoded(self, params: Any, model: Any, role: Role) -> tuple[Array, list[Any], Transfer]:
+    def _encoded(self, params: Any, model: Any, role: Role) -> tuple[Row, list[Any], Transfer]:
         """Return the row after all steps, the values beside it, and what the steps have added."""
         layout = self.layout_of(model)
-        values, others = layout.split(params)
+        values, others = layout.split_lazily(params)
         actor, slash, role_name = str(role.id).partition("/")
         sender = rng_state.seed_name(actor) + slash + role_name
         seeds = [role.ctx.seed, zlib.crc32(sender.encode()), self._sent]
         if self.private:  # noise cannot hide statistics and counters, so these stay those of the server
             others = layout.others
         transfer = Transfer(role, layout, random=np.random.default_rng(seeds))
-        model_bytes = values.nbytes + size_of(others)
+        model_bytes = values.size * values.dtype.itemsize + size_of(others)
         lossy = [i for i, step in enumerate(self.steps) if step.stage in (Stage.SELECT, Stage.ROUND)]
         feedback = any(self.steps[i].feedback for i in lossy)
         if self.lost is not None and len(self.lost) != len(values):
@@ -396,12 +403,14 @@ class Pipeline:
         for i, step in enumerate(self.steps):
             if feedback and i == lossy[0]:
                 if self.lost is not None and len(self.lost) == len(values):
-                    values = values + self.lost
+                    values = elementwise(np.add, values, self.lost)
                 whole = values
-            values, extra = step.encode(values, transfer)
+            values, extra = step.encode(_row_for(step, values), transfer)
             transfer.extras.append(extra)
             if feedback and i == lossy[-1]:
-                self.lost = whole - self._decoded(values, transfer, lossy[0], i + 1)
+                self.lost = in_one_piece(
+                    elementwise(np.subtract, whole, self._decoded(values, transfer, lossy[0], i + 1))
+                )
         transfer.metrics["model_bytes"] = model_bytes
         self._sent += 1
         self._layout = None  # a client need not keep the server's model
@@ -434,9 +443,11 @@ class Pipeline:
             step.load_state_dict(state)
         self.lost, self._sent = state_dict["lost"], state_dict["sent"]
 
-    def _decoded(self, values: Array, transfer: Transfer, first: int, end: int) -> Array:
+    def _decoded(self, values: Row, transfer: Transfer, first: int, end: int) -> Row:
         for i in reversed(range(first, end)):
-            values = self.steps[i].decode(values, transfer.extras[i], transfer)
+            step = self.steps[i]
+            full_size = transfer.layout.size if step.stage == Stage.SELECT else 0
+            values = step.decode(_row_for(step, values, full_size), transfer.extras[i], transfer)
         return values
 
     def layout_of(self, model: Any) -> Layout:
@@ -444,6 +455,15 @@ class Pipeline:
         if self._layout is None or self._layout.model is not model:
             self._layout = Layout(model, self._untrained)
         return self._layout
+
+
+def _row_for(step: Step, row: Row, full_size: int = 0) -> Any:
+    """Return a row in the form that a step takes: a long one lazily if it can, and otherwise as an array."""
+    if not declared(step, "_reads_blocks"):
+        return in_one_piece(row)
+    if step.stage == Stage.PACK:  # it would only copy a lazy view of an array
+        return row
+    return lazy_if_long(row, full_size)
 
 
 def _instead(step: Step) -> str:

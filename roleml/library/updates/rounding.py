@@ -2,10 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
+from roleml.library.updates.rows import (
+    LazyRow,
+    Row,
+    SomeRow,
+    blocks_of,
+    elementwise,
+    in_one_piece,
+    largest_magnitude,
+    lazy_if_long,
+)
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 
 #: the number of values that share a scale
@@ -17,17 +27,18 @@ class Half(Step):
 
     stage: ClassVar[Stage] = Stage.ROUND
     summable: ClassVar[bool] = True
+    _reads_blocks = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         # many changes are too small for half precision, so they are first scaled to its range
-        largest = float(np.abs(values).max(initial=0))
+        largest = largest_magnitude(values)
         scale = 2.0**15 / largest if largest > 0 else 1.0
-        return (values * values.dtype.type(scale)).astype(np.float16), scale
+        factor = values.dtype.type(scale)
+        return elementwise(lambda block: (block * factor).astype(np.float16), values), scale
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
-        numbers = values.astype(np.float32)
-        numbers /= np.float32(extra)
-        return numbers
+        scale = np.float32(float(extra))
+        return elementwise(lambda block: block.astype(np.float32) / scale, values)
 
 
 class Int8(Step):
@@ -39,6 +50,7 @@ class Int8(Step):
 
     stage: ClassVar[Stage] = Stage.ROUND
     summable: ClassVar[bool] = True
+    _reads_blocks = True
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         return rounded(values, 127, transfer.random)
@@ -52,6 +64,7 @@ class Int4(Step):
 
     stage: ClassVar[Stage] = Stage.ROUND
     summable: ClassVar[bool] = True
+    _reads_blocks = True
 
     def __init__(self, feedback: bool = True) -> None:
         self.feedback = feedback
@@ -63,25 +76,39 @@ class Int4(Step):
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
         scales, odd = extra
-        levels = np.empty(2 * len(values), np.int8)
-        levels[::2], levels[1::2] = values.view(np.int8) >> 4, (values << 4).view(np.int8) >> 4
-        return scaled(levels[: len(levels) - bool(odd)], scales)
+        pairs = in_one_piece(values)
+        levels = np.empty(2 * len(pairs), np.int8)
+        levels[::2], levels[1::2] = pairs.view(np.int8) >> 4, (pairs << 4).view(np.int8) >> 4
+        levels = levels[: len(levels) - bool(odd)]
+        if pairs is not values:  # a lazy row gives a lazy row
+            levels = cast(Array, lazy_if_long(levels))
+        return scaled(levels, scales)
 
 
-def rounded(values: Array, most: int, random: np.random.Generator) -> tuple[Array, Array]:
+def rounded(values: Row, most: int, random: np.random.Generator) -> tuple[Array, Array]:
     """Round to integers from `-most` to `most`, at random. Return them with the scale of each block."""
-    padded = np.zeros((-(-len(values) // BLOCK), BLOCK), np.float32)
-    padded.reshape(-1)[: len(values)] = values
-    scales = np.abs(padded).max(axis=1) / np.float32(most)
-    padded /= np.where(scales > 0, scales, 1)[:, None]
-    padded += random.random(padded.shape, dtype=np.float32)
-    np.floor(padded, out=padded)
-    np.clip(padded, -most, most, out=padded)
-    return padded.astype(np.int8).reshape(-1)[: len(values)], scales
+    levels = np.empty(len(values), np.int8)
+    all_scales = np.empty(-(-len(values) // BLOCK), np.float32)
+    for start, part in blocks_of(values):  # each begins at a multiple of BLOCK
+        padded = np.zeros((-(-len(part) // BLOCK), BLOCK), np.float32)
+        padded.reshape(-1)[: len(part)] = part
+        scales = np.abs(padded).max(axis=1) / np.float32(most)
+        padded /= np.where(scales > 0, scales, 1)[:, None]
+        padded += random.random(padded.shape, dtype=np.float32)
+        np.floor(padded, out=padded)
+        np.clip(padded, -most, most, out=padded)
+        levels[start : start + len(part)] = padded.reshape(-1)[: len(part)]
+        all_scales[start // BLOCK :][: len(scales)] = scales
+    return levels, all_scales
 
 
-def scaled(levels: Array, scales: Array) -> Array:
+def scaled(levels: SomeRow, scales: Array) -> SomeRow:
     """Return the numbers of `rounded`, as far as possible."""
     if scales.shape != (-(-len(levels) // BLOCK),):
         raise ValueError(f"{len(levels)} values have {scales.shape} scales")
-    return levels * np.repeat(scales.astype(np.float32), BLOCK)[: len(levels)]
+
+    def scale_of_each(start: int, end: int) -> Array:
+        needed = scales[start // BLOCK : -(-end // BLOCK)].astype(np.float32)
+        return np.repeat(needed, BLOCK)[start % BLOCK :][: end - start]
+
+    return elementwise(np.multiply, levels, LazyRow(len(levels), scale_of_each))

@@ -11,11 +11,17 @@ import numpy as np
 from roleml.library.models.arrays import as_array, as_like, is_float, is_numeric
 from roleml.library.models.entries import restore_integer_type
 from roleml.library.secure.messages import require_cryptography
-from roleml.library.secure.vector import BITS
+from roleml.library.secure.vector import BITS, HandedOver
 from roleml.library.updates.clip import Clip
 from roleml.library.updates.gaussian import length
 from roleml.library.updates.layout import Layout
 from roleml.library.updates.noise import Noise
+from roleml.library.updates.rows import (
+    blocks_of,
+    elementwise,
+    largest_magnitude,
+    lazy_if_long,
+)
 from roleml.library.updates.step import Array, Cohort, Stage, Step
 from roleml.shared.errors import option_error
 
@@ -34,6 +40,7 @@ class SecureSum(Step):
 
     stage: ClassVar[Stage] = Stage.SUM
     summable: ClassVar[bool] = True
+    _reads_blocks = True
 
     def __init__(
         self, threshold: int = 2, bits: int = 48, limit: float | None = None, timeout_s: float = 300.0
@@ -79,15 +86,18 @@ class SecureSum(Step):
     def terms(self, change: Array, others: list[Any], layout: Layout, samples: float) -> dict[str, Any]:
         """Return a client's part of the sum. Raises ValueError if it exceeds the limit."""
         weight = 1.0 if self.max_weight is None or self._private else float(min(samples, self.max_weight))
-        if not float(np.abs(change).max(initial=0)) * weight <= self.limit:
+        if not largest_magnitude(change) * weight <= self.limit:
             raise ValueError(
                 f"a change of the model, times the client's weight, exceeds {self.limit:g}; unless the "
                 "training has diverged, give 'secure-sum' more 'bits' or a larger 'limit'"
             )
-        units = np.multiply(change, weight / self.unit, dtype=np.float64)
-        if self._noise or not self._private:  # else towards zero, since the server's noise counts on the norm
-            np.rint(units, out=units)
-        terms = {"update": units.astype(np.int64 if self.bits > 32 else np.int32), "weight": weight}
+        update = np.empty(len(change), np.int64 if self.bits > 32 else np.int32)
+        for start, block in blocks_of(change):
+            units = np.multiply(block, weight / self.unit, dtype=np.float64)
+            if self._noise or not self._private:  # else towards zero: the server's noise counts on the norm
+                np.rint(units, out=units)
+            update[start : start + len(block)] = units
+        terms = {"update": update.view(HandedOver), "weight": weight}
         for (name, kind, known), value in zip(layout.untrained(), others, strict=False):
             if is_numeric(known):
                 old, new = as_array(known), as_array(known if value is None else value)
@@ -144,4 +154,6 @@ class SecureSum(Step):
                 others[i] = float(value) if type(known) is float else restore_integer_type(value, known)
         if self._adaptive is not None:
             self._adaptive.votes.append(float(total["votes"]))
-        return layout.join(layout.row + total["update"] * self.unit / weight, others)
+        summed = lazy_if_long(total["update"])
+        row = elementwise(lambda units, known: known + units * self.unit / weight, summed, layout.known)
+        return layout.join(row, others)

@@ -4,10 +4,21 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from functools import lru_cache
+from itertools import accumulate
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
+from roleml.library.updates.rows import (
+    Row,
+    blocks_of,
+    elementwise,
+    gather,
+    in_one_piece,
+    row_of_arrays,
+    scatter,
+)
 from roleml.library.updates.step import Array, Stage, Step, Transfer
 from roleml.shared.errors import option_error
 
@@ -24,6 +35,7 @@ class TopK(Step):
     """
 
     stage: ClassVar[Stage] = Stage.SELECT
+    _reads_blocks = True
 
     def __init__(self, share: float = 0.01, feedback: bool = True) -> None:
         """
@@ -35,13 +47,11 @@ class TopK(Step):
         self.feedback = feedback
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
-        positions = largest(np.abs(values), max(1, round(self.share * len(values))))
-        return values[positions], _gaps(positions)
+        positions = largest(elementwise(np.abs, values), max(1, round(self.share * len(values))))
+        return gather(values, positions), _gaps(positions)
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
-        row = np.zeros(transfer.layout.size, values.dtype)
-        row[_positions(extra)] = values
-        return row
+        return scatter(values, _positions(extra), transfer.layout.size)
 
 
 class RandomK(Step):
@@ -52,6 +62,7 @@ class RandomK(Step):
     """
 
     stage: ClassVar[Stage] = Stage.SELECT
+    _reads_blocks = True
     scattered: ClassVar[bool] = True
 
     def __init__(self, share: float = 0.01, feedback: bool = True) -> None:
@@ -67,13 +78,12 @@ class RandomK(Step):
 
     def encode(self, values: Array, transfer: Transfer) -> tuple[Array, Any]:
         seed = int(transfer.random.integers(2**32))
-        chosen = values[self._positions(seed, len(values))]
+        chosen = gather(values, self._positions(seed, len(values)))
         return chosen if self.feedback else chosen * values.dtype.type(self.block), seed
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
-        row = np.zeros(transfer.layout.size, values.dtype)
-        row[self._positions(extra, len(row))] = values
-        return row
+        size = transfer.layout.size
+        return scatter(values, self._positions(extra, size), size)
 
     def _positions(self, seed: int, size: int) -> Array:
         # NumPy's generators may change from version to version, and both ends need the same positions
@@ -95,6 +105,7 @@ class LowRank(Step):
     """
 
     stage: ClassVar[Stage] = Stage.SELECT
+    _reads_blocks = True
 
     def __init__(self, rank: int = 4, feedback: bool = True) -> None:
         """
@@ -126,19 +137,30 @@ class LowRank(Step):
         return np.concatenate(thin), None
 
     def decode(self, values: Array, extra: Any, transfer: Transfer) -> Array:
-        arrays, start = [], 0
-        for shape in transfer.layout.shapes:
-            if (sides := self._sides(shape)) is None:
-                middle = end = start + math.prod(shape)
-                arrays.append(values[start:end])
-            else:
-                middle = start + sides[0] * self.rank
-                end = middle + sides[1] * self.rank
-                left, right = values[start:middle], values[middle:end]
-                product = left.reshape(sides[0], self.rank) @ right.reshape(sides[1], self.rank).T
-                arrays.append(product.reshape(-1))
-            start = end
-        return np.concatenate(arrays)
+        thin = in_one_piece(values)
+        sizes = list(map(math.prod, transfer.layout.shapes))
+        all_sides = list(map(self._sides, transfer.layout.shapes))
+        sent_sizes = (
+            size if sides is None else self.rank * sum(sides)
+            for size, sides in zip(sizes, all_sides, strict=True)
+        )
+        starts = [0, *accumulate(sent_sizes)]
+        if thin.shape != (starts[-1],):
+            raise ValueError(f"the thin matrices have {thin.size} values instead of {starts[-1]}")
+
+        def array_at(index: int) -> Array:
+            sent = thin[starts[index] : starts[index + 1]]
+            sides = all_sides[index]
+            if sides is None:
+                return sent
+            factors = sent.reshape(-1, self.rank)
+            product: Array = factors[: sides[0]] @ factors[sides[0] :].T
+            return product.reshape(-1)
+
+        if thin is values:
+            return np.concatenate(list(map(array_at, range(len(sizes)))))
+        # a lazy row gives a lazy row, whose blocks are read in order
+        return cast(Array, row_of_arrays(lru_cache(maxsize=1)(array_at), sizes, thin.dtype))
 
     def _sides(self, shape: tuple[int, ...]) -> tuple[int, int] | None:
         """Return the shape of an array as a matrix, or None if it is sent as it is."""
@@ -160,21 +182,23 @@ def checked_share(share: Any) -> float:
     return float(share)
 
 
-def largest(sizes: Array, count: int) -> Array:
+def largest(sizes: Row, count: int) -> Array:
     """Return the sorted positions of the largest values.
 
     Most values are first excluded by a threshold that a sample suggests, which is several times as fast.
     """
     candidates = np.arange(0)
     if len(sizes) > 8 * SAMPLE:
-        sample = np.sort(sizes[:: len(sizes) // SAMPLE])
+        sample = np.sort(gather(sizes, np.arange(0, len(sizes), len(sizes) // SAMPLE)))
         expected = count / len(sizes) * len(sample)
         rank = int(expected + 4 * np.sqrt(expected) + 4)  # enough candidates, with near certainty
         if rank < len(sample):
-            candidates = np.flatnonzero(sizes >= sample[-rank])
+            candidates = np.concatenate(
+                [start + np.flatnonzero(block >= sample[-rank]) for start, block in blocks_of(sizes)]
+            )
     if len(candidates) < count:
         candidates = np.arange(len(sizes))
-    chosen = np.argpartition(sizes[candidates], len(candidates) - count)[len(candidates) - count :]
+    chosen = np.argpartition(gather(sizes, candidates), len(candidates) - count)[len(candidates) - count :]
     return np.sort(candidates[chosen])
 
 

@@ -103,6 +103,9 @@ class Step:
     feedback: bool = False
     """True if the sender adds the numbers that were lost to its next update (error feedback)."""
 
+    #: True if `encode` and `decode` may get a `LazyRow`, for which they may return one. Others get arrays.
+    _reads_blocks: ClassVar[bool] = False
+
     def connect(self, steps: Sequence[Step]) -> None:
         """Prepare to work with all steps of the pipeline. Raises ValueError if one is missing."""
 

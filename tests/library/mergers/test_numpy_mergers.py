@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import math
 import operator
+import tracemalloc
 from collections.abc import Callable
 from fractions import Fraction
 from functools import reduce
@@ -262,3 +263,23 @@ def test_a_weight_that_is_not_a_number_is_refused_with_its_key(
 def test_a_value_that_is_not_a_model_is_refused(nothing: Any) -> None:
     with pytest.raises(TypeError, match=r"cannot merge a \w+: a model is a dict of names to arrays"):
         ArrayDictAverager().push(nothing)
+
+
+@pytest.mark.parametrize("share", [0.001, 0.1, 0.9])
+def test_rounding_errors_are_kept_exactly_and_need_memory_only_where_they_occur(share: float) -> None:
+    generator = np.random.default_rng(0)
+    size = 3 * BLOCK + 5
+    large = generator.random(size, "f") + 1
+    small = [generator.random(size, "f") * (generator.random(size) < share) * 2.0**-50 for _ in range(4)]
+    terms = [large, *small, -large]
+    tracemalloc.start()
+    try:
+        total = ArraySum((size,))
+        for term in terms:
+            total.add(term)
+        nbytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    expected = [math.fsum(column) for column in np.transpose(terms).tolist()]
+    assert total.value().tolist() == np.add(*total.parts()).tolist() == expected
+    assert nbytes / size < (9 if share < 0.01 else 17)

@@ -128,7 +128,12 @@ def test_the_administrator_reads_clients_only_without_the_step(
         monkeypatch.delenv("ROLEML_KEYS")
     elif case != "secure":  # shows that the administrator would notice a defect of the masks
         mask = Vector.mask
-        monkeypatch.setattr(Vector, "mask", lambda vector, streams: mask(vector, streams[:1]))
+
+        def without_pairs(vector: Vector, streams: Any) -> None:
+            is_client = streams[0][0] > 0  # a client adds its own mask first, and the server subtracts these
+            mask(vector, streams[:1] if is_client else streams)
+
+        monkeypatch.setattr(Vector, "mask", without_pairs)
     disk, steps = tmp_path / "disk", [] if case == "plain" else ["secure-sum"]
     study = Study(actors, steps, range(6), checkpoint=disk, evaluate_every=1)
     recorder, recorded = MetricsRecorder(str(disk)), [*study.ids, study.coordinator.id]

@@ -21,11 +21,12 @@ from roleml.library.models.arrays import leaves, named
 from roleml.library.models.bases import Kind
 from roleml.library.models.optimizers import BASE_LR, options_for_group
 from roleml.library.models.torch.attributes import Part, deep_copy, parts_in, restore, save
+from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import choose_device, is_accelerator, move, using_device
 from roleml.library.models.torch.entry_kinds import module_kinds, origins
 from roleml.library.models.torch.frozen import FrozenRecord, FrozenWeights
 from roleml.library.models.torch.loss_terms import expecting_term
-from roleml.library.models.torch.memory import FreeableModel
+from roleml.library.models.torch.memory import FreeableModel, copy_optimizer_state, load_optimizer_state
 from roleml.library.models.torch.normalisation import fixed_buffers
 from roleml.library.models.torch.residence import Residence, add_turns
 from roleml.library.models.torch.step_hooks import StepHooks
@@ -105,6 +106,7 @@ class SimpleTorchModel(FreeableModel, ABC):
                 torch.default_generator.manual_seed(seed)  # a hundred times as fast: no accelerators
                 self.module, self.optimizer, self.criterion = self.build_model(**options)
         move(self.module, self.device, loss=self.criterion, optimizers=self._optimizers_to_move())
+        unmap_shared_pages(self.module.parameters())  # a trial has read them
 
     def _optimizers_to_move(self) -> list[Optimizer]:
         """Return the optimisers that follow the module to another device."""
@@ -217,7 +219,7 @@ class SimpleTorchModel(FreeableModel, ABC):
         state = {
             "module": deep_copy(module),
             "dropped": dropped,
-            "optimizer": deep_copy(optimizer),
+            "optimizer": copy_optimizer_state(optimizer),
             "parts": deep_copy(parts),
         }
         frozen = self._view_frozen_weights().state_dict(self.optimizer)
@@ -238,7 +240,7 @@ class SimpleTorchModel(FreeableModel, ABC):
             self.set_params(module)
         frozen = self._view_frozen_weights()
         frozen.load_state_dict(state_dict.get("frozen", {}), self.optimizer, state_dict["optimizer"])
-        self.optimizer.load_state_dict(deep_copy(state_dict["optimizer"]))  # it would keep these tensors
+        load_optimizer_state(self.optimizer, state_dict["optimizer"])
         saved = state_dict.get("parts")
         for name, part in (saved or {}).items():
             if "data" in part and "." not in name:

@@ -20,6 +20,7 @@ from torch.overrides import TorchFunctionMode
 
 from roleml.library.models.arrays import leaves
 from roleml.library.models.torch.aliases import address_of, aliases_in
+from roleml.library.models.torch.copy_on_write import copy_frozen_weights
 from roleml.library.models.torch.frozen import checksum
 from roleml.library.models.torch.hooks import tensor_hooks
 from roleml.shared.errors import option_error
@@ -36,20 +37,25 @@ def copy_module(module: T, shared: Iterable[torch.Tensor] = ()) -> T:
 
     `module` may also be a tuple, such as a module and its loss. The copy has the `shared` tensors themselves.
     A function that finds a layer in a global variable still finds that of the original: see `rehearsal.py`.
+    Without `shared`, large frozen weights take memory once for all copies: see `copy_on_write.py`.
     """
     shared_by_id = {id(tensor): tensor for tensor in shared}
     modules = [member for member in leaves(module) if isinstance(member, nn.Module)]
     original = _ModuleWithRepairs(
         module, [repair for member in modules for repair in _repairs_of(member, without=shared_by_id)]
     )
-    memo: dict[int, Any] = dict(shared_by_id)
+    ready: dict[int, Any] = dict(shared_by_id)
+    if not shared_by_id:
+        for member in modules:
+            ready |= copy_frozen_weights(member)
+    memo = dict(ready)
     with _DetachingCopies():
         duplicate = copy.deepcopy(original, memo)
         copied_ids = memo.keys() - shared_by_id.keys() - {id(memo)}
         functions = _functions_that_reach(copied_ids, _functions_in(memo.values()))
         if functions:
             del duplicate, memo  # the second copy may use their memory
-            duplicate = _copy_with_functions(original, functions, copied_ids, dict(shared_by_id))
+            duplicate = _copy_with_functions(original, functions, copied_ids, ready)
     copied: T = _repaired(duplicate.module, duplicate.repairs)
     return copied
 

@@ -12,6 +12,7 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import using_device
 
 #: the number of bytes that `checksum` adds up to one number
@@ -109,6 +110,7 @@ class FrozenWeights:
             yield
         finally:
             self._record_changes(trainable, checksums)
+            unmap_shared_pages(self._module.parameters())
 
     def _record_changes(self, trainable: Mapping[str, nn.Parameter], checksums: Mapping[str, int]) -> None:
         """Record which parameters a training has frozen, unfrozen, or modified while they were frozen.

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
 
 import torch
 from torch import nn
 from torch.optim import Optimizer
 from torch.optim.swa_utils import AveragedModel
 
-from roleml.library.models.torch.aliases import aliased_ids
+from roleml.library.models.arrays import leaves
+from roleml.library.models.disk_copies import copy_to_disk
+from roleml.library.models.parameters import size_of
+from roleml.library.models.torch.aliases import address_of, aliased_ids
+from roleml.library.models.torch.attributes import deep_copy
+from roleml.library.models.torch.copy_on_write import shares_pages
+from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 
 
 class FreeableModel:
@@ -41,7 +50,7 @@ class FreeableModel:
     def nbytes(self) -> int:
         """Return the bytes that `free` would release, assuming that each trained parameter has a gradient."""
         # does not read gradients, as another thread may be training
-        unique = {id(tensor): tensor for tensor in self._tensors_by_name().values()}
+        unique = {id(tensor): tensor for tensor in self._unshared_tensors()}
         sizes = [(1 + tensor.requires_grad) * tensor.nbytes for tensor in unique.values()]
         return sum([*sizes, *(tensor.nbytes for tensor in self._optimizer_and_average_tensors())])
 
@@ -99,10 +108,14 @@ class FreeableModel:
 
     def _tensors(self) -> list[torch.Tensor]:
         """Return each non-empty tensor once: parameters, buffers, gradients, optimiser states, averages."""
-        in_module = list(self._tensors_by_name().values())
+        in_module = self._unshared_tensors()
         gradients = [tensor.grad for tensor in in_module if tensor.grad is not None]
         tensors = [*in_module, *gradients, *self._optimizer_and_average_tensors()]
         return list({id(tensor): tensor for tensor in tensors if tensor.numel()}.values())
+
+    def _unshared_tensors(self) -> list[torch.Tensor]:
+        """Return the module's tensors, without the frozen weights whose memory other models share."""
+        return [tensor for tensor in self._tensors_by_name().values() if not shares_pages(tensor)]
 
     def _optimizer_and_average_tensors(self) -> Iterator[torch.Tensor]:
         """Yield the state tensors of the model's optimisers, and the weights of its `AveragedModel`s.
@@ -120,6 +133,45 @@ class FreeableModel:
         """Return the module's own parameter and buffer tensors by name. Freed ones are empty."""
         state = self._module.state_dict(keep_vars=True)
         return {name: value for name, value in state.items() if not is_extra(name)}
+
+
+@contextmanager
+def weights_on_disk(module: nn.Module) -> Iterator[None]:
+    """Map the trained weights of a large module from a temporary file, within a block. It stays usable."""
+    aliased = aliased_ids(module)
+    weights = [
+        weight
+        for weight in module.parameters()
+        if weight.requires_grad and address_of(weight) and weight.is_cpu and id(weight) not in aliased
+    ]
+    if sum(weight.nbytes for weight in weights) < LARGE_BYTES:
+        yield
+        return
+    for weight, values in zip(weights, copy_to_disk([weight.data for weight in weights]), strict=True):
+        weight.data = values
+    yield
+    for weight in weights:  # after an error, there may be no memory for this
+        weight.data = weight.data.clone()
+
+
+def copy_optimizer_state(state: dict[str, Any]) -> Any:
+    """Return a copy of an optimiser's state dict. A large one on the CPU waits on disk."""
+    if size_of(state) < LARGE_BYTES:
+        return deep_copy(state)
+    has_graph = any(isinstance(value, torch.Tensor) and value.requires_grad for value in leaves(state))
+    return deep_copy(state) if has_graph else copy_to_disk(state)
+
+
+def load_optimizer_state(optimizer: Optimizer, state: dict[str, Any]) -> None:
+    """Give an optimiser a copy of a state dict. A large copy takes the memory of the old state."""
+    replaces_whole_state = getattr(type(optimizer), "load_state_dict", None) is Optimizer.load_state_dict
+    if replaces_whole_state and size_of(state) >= LARGE_BYTES:
+        saved_sizes = [len(group["params"]) for group in state["param_groups"]]
+        own_sizes = [len(group["params"]) for group in optimizer.param_groups]
+        if saved_sizes == own_sizes:  # else torch refuses the new state, and the old one must stay
+            optimizer.state = defaultdict(dict)
+        return_freed_memory()  # another thread may have allocated it
+    optimizer.load_state_dict(deep_copy(state))  # it would keep these tensors
 
 
 def is_extra(name: str) -> bool:

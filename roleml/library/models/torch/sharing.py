@@ -21,12 +21,12 @@ from roleml.library.compat import declared
 from roleml.library.models.own_code import OwnCode
 from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
+from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import using_device
 from roleml.library.models.torch.hooks import hooks_at, tensor_hooks
+from roleml.shared.allocator import LARGE_BYTES
 from roleml.shared.referents import contents_of, referents_of
 
-#: From this size on, an idle model frees the memory of its weights.
-LARGE_BYTES = 32_000_000
 #: The types of the tables in which a layer or an optimiser keeps its hooks.
 _TABLES = (dict, set)
 
@@ -155,6 +155,7 @@ class SharedModel:
             _Fingerprint(file, self._weight_hooks, self._layers).dump(vars(self.model))
         except Exception:  # noqa: BLE001  # pickling runs the code of any class, and the answer is then no
             return None
+        unmap_shared_pages(self.model.module.parameters())
         return file.getvalue()
 
 

@@ -34,6 +34,7 @@ from roleml.library.models.torch.calls import (
 )
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.models.torch.copies import copy_error, copy_module
+from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import input_to_device, move
 from roleml.library.models.torch.frozen import training_unfrozen
 from roleml.library.models.torch.losses import (
@@ -296,12 +297,15 @@ class ModuleModel(SimpleTorchXYModel):
     def observed_test(self, data: Iterable[Any], observe: Observe | None) -> dict[str, float]:
         """Work like `test`, and show each batch to `observe`: see `library.models.observed`."""
         if self._evaluate is None:
-            return self._metric_sums(data, observe).means()
-        if isinstance(data, Sized) and not len(data):
-            return {}
-        with torch.no_grad():
-            result = self._evaluate(self.module.eval(), TensorBatches(data, self.device))
-        return as_metrics(result, self._task)
+            metrics = self._metric_sums(data, observe).means()
+        elif isinstance(data, Sized) and not len(data):
+            metrics = {}
+        else:
+            with torch.no_grad():
+                result = self._evaluate(self.module.eval(), TensorBatches(data, self.device))
+            metrics = as_metrics(result, self._task)
+        unmap_shared_pages(self._module.parameters())
+        return metrics
 
     @staticmethod
     def implied_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
