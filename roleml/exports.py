@@ -26,6 +26,7 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".scaffold": ["Scaffold"],
     },
     "architectures": {
+        ".active_peer": ["ActivePeer"],
         ".asynchronous": ["Async"],
         ".base": ["Architecture", "FEATURES", "RoundShape"],
         ".coordinator": ["Coordinator"],
@@ -35,9 +36,12 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".local": ["Local"],
         ".neighbourhoods": ["NeighbourQuorum"],
         ".observer": ["Observer"],
+        ".peer": ["BasePeer", "PeerModels"],
         ".pooled": ["Pooled"],
         ".registry": ["ARCHITECTURES", "make_architecture"],
+        ".round_peer": ["RoundPeer"],
         ".server": ["Server"],
+        ".serverless": ["Serverless"],
         ".setup": ["ClientNames", "Setup"],
         ".turns": ["Turns"],
         "roleml.core.context": ["check_name"],
@@ -129,6 +133,21 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".step": ["Cohort", "Stage", "Step", "Transfer"],
     },
 }
+
+#: Exports that only the library needs. A release has offered them, but the API reference leaves them out.
+UNLISTED = frozenset(
+    {
+        "AnswerCount",
+        "NeighbourQuorum",
+        "STEPS",
+        "answers_needed",
+        "check_graph",
+        "check_name",
+        "least_models",
+        "size_of_update",
+        "validate_update",
+    }
+)
 
 
 def exports_of(package: str) -> dict[str, str]:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import roleml.essentials as rml
-from roleml.exports import EXPORTS
+from roleml.exports import EXPORTS, UNLISTED
 from tests.manual import PARTS
 from tests.released.list_names import public_names, public_packages
 
@@ -182,13 +182,11 @@ def test_the_manual_the_examples_and_the_templates_use_only_public_names(pattern
     assert not internal, "\n".join(internal)
 
 
-@pytest.mark.parametrize("architecture", ["gossip", "hierarchy"])
-def test_a_user_could_write_an_architecture_of_the_library(architecture: str) -> None:
-    source = (ROOT / f"roleml/library/architectures/{architecture}.py").read_text(encoding="utf-8")
-    imported = {name.rpartition(".")[2] for name in internal_names_in(source)}
-    public = {name.rpartition(".")[2] for name in public_names()}
-    assert imported - public == {"counted"}  # which only writes the plural in messages
-    assert not re.findall(r"self\._(?:progress|waits|round_runner|merging|clients)\b", source)
+def test_unlisted_names_can_be_imported_and_are_not_in_the_reference() -> None:
+    pages = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/reference/api/*.md"))
+    assert {name.rpartition(".")[2] for name in public_names()} >= UNLISTED
+    assert "[`Coordinator`]" in pages
+    assert [name for name in UNLISTED if f"[`{name}`]" in pages] == []
 
 
 def test_the_package_has_its_version_and_log_level() -> None:

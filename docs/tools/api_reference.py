@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from roleml.exports import EXPORTS, exports_of
+from roleml.exports import EXPORTS, UNLISTED, exports_of
 
 ROOT = Path(__file__).resolve().parents[2]
 REFERENCE = ROOT / "docs/reference"
@@ -140,10 +140,12 @@ def reference_page(title: str, introduction: str, packages: list[str]) -> str:
     for package in packages:
         # The `__all__` of a package in the library is out of date until this program has ended.
         names = exports_of(package) or importlib.import_module(package).__all__
-        links = [f"[`{name}`](../../../{source_file(package, name)})" for name in sorted(names)]
-        more_options = ""
+        listed = sorted(set(names) - UNLISTED)
+        links = [f"[`{name}`](../../../{source_file(package, name)})" for name in listed]
+        excluded = sorted(UNLISTED.intersection(names))
         if package in DESCRIBED_ELSEWHERE:
-            more_options = f"   :exclude-members: {DESCRIBED_ELSEWHERE[package]}\n"
+            excluded.append(DESCRIBED_ELSEWHERE[package])
+        more_options = f"   :exclude-members: {', '.join(excluded)}\n" if excluded else ""
         text += PACKAGE.format(package=package, names=",\n".join(links), more_options=more_options)
     return text
 

@@ -79,6 +79,7 @@ class _PlainSummaries:
     def __init__(self, experiment: Experiment, file: Path) -> None:
         self.experiment = experiment
         self.understood = ""
+        self.model = None
         self._file = file
 
     def warn(self) -> None:

@@ -15,7 +15,7 @@ from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.decisions import DECISIONS, Decisions
-from roleml.experiments.short_form.options import FEDERATED, form_of
+from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.recorded_options import are_same_options, short_options
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.runs.compare.differences import differing_settings
@@ -112,7 +112,7 @@ class StartingPoint:
         if self.saved is not None and self.folder is not None:
             if self._decisions.has_first_guesses:
                 self.experiment_with_stored_split()  # refuses with a more exact reason than the settings can
-            model = value_at(self.experiment.short, FEDERATED, "model")
+            model = self.experiment.training_option("model")
             saved = replace(self.saved, options=self.saved.find_options(self.folder))
             saved = Saved(**with_current_name(asdict(saved), model))
             is_same = are_same_options(saved.options, options)

@@ -229,6 +229,14 @@ def keys_of(entry: Any) -> dict[str, Any]:
     return properties
 
 
+def has_visible_outages(devices: Mapping[str, Any]) -> bool:
+    """Return True if a device of the section `devices` goes offline, and other actors see that."""
+    return any(
+        keys.get("outages", "").lower() == "visible" and not keys.keys().isdisjoint((*ONLINE, "trace"))
+        for keys in map(keys_of, devices.values())
+    )
+
+
 def absolute_traces(devices: Any, folder: Path, marks: Marks | None = None) -> Any:
     """Return a section `devices` in which the paths of availability traces (CSV files) are absolute.
 

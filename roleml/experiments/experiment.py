@@ -40,28 +40,31 @@ from roleml.experiments.short_form.decisions import Decisions, decisions_to_cont
 from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.devices import with_clients_as_actors
 from roleml.experiments.short_form.options import (
+    FEDERATED,
     check_options,
     form_of,
     is_short,
     refuse_misplaced,
     run_section,
+    with_part,
 )
 from roleml.library.compat import declared
 from roleml.library.conductor.expansion import expand, outline
 from roleml.library.conductor.helpers import addresses_in, escaped
 from roleml.library.conductor.types import RunSpec, validate_run_spec, validate_run_spec_template
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.library.models.footprint import Footprint
 from roleml.runs.defaults import with_run_seed, with_shared_seeds
 from roleml.runs.folder import IN_RUN
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.settings import SettingError, replaced, with_settings
 from roleml.runs.settings import settings as settings_in
+from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 
 if TYPE_CHECKING:
     from roleml.experiments.short_form.compiler import Compiled
     from roleml.shared.yaml_files import Marks
-from roleml.experiments.short_form.options import with_part
 
 __all__ = ["CONDUCTOR", "SECTION", "Experiment"]
 
@@ -95,6 +98,9 @@ class Experiment:
         _short_section: Mapping[str, Any] = field(init=False)
     _pending = False  # a subclass with its own constructor does not set it, and older pickles lack it
     _decisions = cast("Decisions | None", None)
+    #: the compiler's description of the generated roles, and the notes that were added since
+    _description = cast("Description | None", None)
+    _note_lines = cast("Sequence[Line]", ())
 
     def __init__(
         self,
@@ -175,7 +181,16 @@ class Experiment:
     def description(self) -> Description:
         """The run's model, data options and options of the rounds. Like `config`, this may read the data."""
         config = self.config
-        return vars(self).get("_description") or Description.of_handwritten(config)
+        return self._description or Description.of_handwritten(config)
+
+    def training_option(self, name: str) -> Any:
+        """Return an option of the section `federated` as the user has written it, or None if it is absent."""
+        return value_at(self.short, FEDERATED, name)
+
+    @property
+    def overridden_roles(self) -> Mapping[str, Any]:
+        """The user's changes to the generated roles, by patterns of actor names."""
+        return value_at(self.short, "roles") or {}
 
     def decisions(self, run_folder: Path | None = None) -> Decisions | None:
         """Return the stored guesses about data and model of the run being resumed, or None for a new run.
@@ -248,9 +263,13 @@ class Experiment:
     @property
     def notes(self) -> RunNotes:
         """The notes with which this experiment's run begins, and the names of its classes and clients."""
-        description = vars(self).get("_description")
-        notes: RunNotes = description.notes if description else RunNotes()
-        return notes.with_lines(vars(self).get("_note_lines", ()))
+        notes = self._description.notes if self._description else RunNotes()
+        return notes.with_lines(self._note_lines)
+
+    @property
+    def footprint(self) -> Footprint:
+        """The sizes of the model. They are 0 unless a section `federated` has been validated."""
+        return self._description.footprint if self._description else Footprint()
 
     def with_notes(self, lines: Iterable[Line]) -> Experiment:
         """Return a copy whose run also stores the notes and warnings among these lines of a summary."""
@@ -283,12 +302,12 @@ class Experiment:
         if not self.seed:
             return self
         config = with_run_seed(self.config, self.seed)
-        description = vars(self).get("_description")
+        description = self._description
         return self.with_config(config)._with(_description=description and description.with_seed(self.seed))
 
     def as_validated(self, description: Description | None = None) -> Experiment:
         """Return a copy that is marked as validated. A `description` replaces the current one."""
-        return self._with(_pending=False, _description=description or vars(self).get("_description"))
+        return self._with(_pending=False, _description=description or self._description)
 
     @property
     def is_expanded(self) -> bool:

@@ -42,7 +42,7 @@ from roleml.runs.compat import LossUnit
 from roleml.runs.earlier_files import output_files
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, PREDICTOR, RUN, holds_run
 from roleml.runs.notes import RunNotes, add_notes
-from roleml.runs.options import OPTIONS
+from roleml.runs.options import OPTIONS, ROUND_SHAPE
 from roleml.runs.place import AT_HUB
 from roleml.runs.privacy import record_guarantee
 from roleml.runs.reading.scores import Scores
@@ -199,6 +199,7 @@ def open_run(
         options = short_options(experiment.short)
         if options is not None:
             run.details[OPTIONS] = options
+            run.details[ROUND_SHAPE] = experiment.description.round_shape
         else:
             run.details.pop(OPTIONS, None)  # a run may continue with other settings
         run.save()

@@ -103,6 +103,7 @@ def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Valid
     from roleml.experiments.short_form.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.trees_and_statistics import uses_columns
     from roleml.library.algorithms import make_algorithm
+    from roleml.library.models.footprint import Footprint
 
     short = experiment.short
     assert short is not None
@@ -113,15 +114,17 @@ def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Valid
     description = replace(experiment.description, changes_test=plan.changes_test)
     if not uses_columns(short) and not plan.options.test_only:
         sample = None
-        if not short.get("roles"):
+        if not experiment.overridden_roles:
             sample = plan.data
             warnings += drop_last_warnings(plan)
         model = try_model(plan, description, sample, output)
-        if not short.get("roles"):  # else the clients may have other models
+        if not experiment.overridden_roles:  # else the clients may have other models
             check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))
         partial = make_algorithm(description.method.algorithm).partial is True
         warnings += model_warnings(plan, description, model, sample)
         description = replace(description, notes=_with_data_notes(description.notes, sample, model))
+        if plan.options.model is not None:
+            description = replace(description, footprint=Footprint.of(model, description.round_shape))
     experiment = experiment.as_validated(description).with_notes(("warning", text) for text in warnings)
     return Validated(experiment, plan, model, partial, check_warnings, warnings)
 
@@ -162,7 +165,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
         config = replaced(experiment.config, ("profiles", 0, "count"), device_count)
         _check_roles(experiment.with_config(config), short)
     if short is not None:
-        model = try_model_on_cpu(plan, description, None if short.get("roles") else sample)
+        model = try_model_on_cpu(plan, description, None if experiment.overridden_roles else sample)
         for text in model_warnings(plan, description, model, sample):
             logger.warning("%s", text)
     _log_leaks(sample)

@@ -12,13 +12,15 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.experiments.device_profiles import has_visible_outages
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.short_form.architecture import used_features
 from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.models import trial_of
 from roleml.experiments.short_form.schedules import describe_schedule
@@ -26,6 +28,7 @@ from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.architectures import make_architecture
+from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
@@ -41,16 +44,17 @@ from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
+from roleml.library.rounds.participation import Participation
 from roleml.library.scoring.tally import Tally
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baseline_guard import caveats_against_baseline
 from roleml.runs.baseline_lines import baseline_of_data
 from roleml.runs.compare.differences import format_setting
+from roleml.runs.compare.quorums import can_be_absent, describe_quorum
 from roleml.runs.folder import PAGE, PREDICTOR, RUNS
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.reading.scores import Basis, Scores
 from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_lines
-from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
 from roleml.shared.running_passes import WaitingMeter
@@ -65,6 +69,10 @@ from roleml.simulation.worker_processes.auto import (
 SLOW_S = 5.0
 #: For a shorter time of reading, the start of workers would not pay.
 LONG_READING_S = 1.0
+_REAL_ACTORS_WAIT = (
+    "these rounds go on without offline devices; real actors with checkpoints would wait for them, unless "
+    "'wait_for_lost' is false"
+)
 _CANNOT_PREDICT = "this model cannot predict, since the clients keep a part of it"
 
 
@@ -140,7 +148,7 @@ class Overview:
         yield from self._accelerator_lines()
         yield from self._device_lines()
         yield from self._target_scaling_notes()
-        overridden = value_at(self.experiment.short, "roles")
+        overridden = self.experiment.overridden_roles
         if overridden:
             yield "note", f"'roles' changes {' and '.join(overridden)}; 'roleml show' prints the result"
         yield from (
@@ -214,6 +222,7 @@ class Overview:
         if line:
             yield _display_name(options.architecture), line
         yield "rounds", self._describe_rounds()
+        yield from self._quorum_lines()
         if self._method.updates:
             yield "updates", ", ".join(map(str, read_steps(self._method.updates)))
         if options.of == "records":
@@ -231,6 +240,21 @@ class Overview:
                     "the noise hides a whole client; with fewer than 100 of them, models learn little",
                 )
 
+    def _quorum_lines(self) -> Iterator[Line]:
+        """Yield the quorum in force if clients can be absent, and a note if real actors would wait longer."""
+        options = self.plan.options
+        devices = self.experiment.devices
+        participation = Participation.from_options(vars(options))
+        shape = self.experiment.description.round_shape
+        quorum = describe_quorum(participation, shape)
+        if quorum and can_be_absent(participation, devices):
+            if {"merger", "secure-sum"} & dict(used_features(self.plan)).keys():
+                quorum += ", or more if the merger or secure sum needs more"
+            yield "quorum", quorum
+        would_wait = self._resumable and options.wait_for_lost is None and shape != "turns"
+        if would_wait and has_visible_outages(devices):
+            yield "note", _REAL_ACTORS_WAIT
+
     def _describe_architecture(self) -> str:
         """Return what the architecture says about itself. A plain server needs no line, so it gets ""."""
         line = self.experiment.description.architecture
@@ -247,7 +271,11 @@ class Overview:
         if "algorithm" in self.plan.given or not self._describe_architecture():
             text += f" of {_display_name(options.algorithm)}"
         per_round = self._method.clients
-        if make_architecture(options.architecture).round_shape() == "turns":
+        architecture = make_architecture(options.architecture)
+        takes_turns = architecture.round_shape() == "turns"
+        if takes_turns and isinstance(architecture, Serverless):
+            text += ", each with as many turns as there are peers; a turn trains"
+        elif takes_turns:
             text += ", with the clients that answer first, each training"
         elif isinstance(per_round, int):
             text += f", each with {counted(per_round, 'client')}"
@@ -290,6 +318,8 @@ class Overview:
         if getattr(self.model, "skip_frozen", False):
             total = sum(tensor.numel() for tensor in self.model.module.parameters())
             yield f"{trained_count:,} of {total:,} parameters are trained and sent ({size(size_of(params))})"
+            if options.fit and trained_count < total:
+                yield "plus any frozen ones that the training changes"
         else:
             yield f"{trained_count:,} parameters"
         if options.script:
@@ -338,7 +368,7 @@ class Overview:
     @property
     def _known_data(self) -> Data | None:
         """The data of the run, unless roles were overridden, which may have other data."""
-        return None if value_at(self.experiment.short, "roles") else self.plan.data
+        return None if self.experiment.overridden_roles else self.plan.data
 
     def _tested_split(self, scores: Scores) -> str | None:
         """Return the split behind the headline scores, or None if scripts have chosen their own samples."""
@@ -466,7 +496,7 @@ class Overview:
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _command_with_options(command, to_continue)
         if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
-            stack = self._suggested_stack()
+            stack = self._suggested_stack
             if stack:
                 yield (
                     "faster",
@@ -497,15 +527,16 @@ class Overview:
             return None
         return min(max(os.cpu_count() or 1, 2), 4)
 
+    @cached_property
     def _suggested_stack(self) -> int | None:
-        """Return how many clients' models to train as one computation (the option `stack`) to save time.
+        """The number of clients' models to train as one computation (the option `stack`) to save time.
 
-        Return None if the run already does that, cannot do it, or would not become faster.
+        It is None if the run already does that, cannot do it, or would not become faster.
         """
         experiment = self.experiment
         selected = self._method.clients or 1.0
         has_actors = experiment.devices or experiment.separate_actors
-        if experiment.stack > 1 or has_actors or value_at(experiment.short, "roles"):
+        if experiment.stack > 1 or has_actors or experiment.overridden_roles:
             return None
         if isinstance(selected, int):
             per_round = selected

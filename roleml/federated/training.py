@@ -25,7 +25,7 @@ from roleml.runs.finding import find_folder
 from roleml.runs.report.page import write
 from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
-from roleml.shared.collections.nested import value_at
+from roleml.shared.importing import importing_from
 from roleml.shared.named import as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.shared.usage import CommandError
@@ -213,7 +213,8 @@ def _run_experiment(
     """
     front_end = _PythonFrontEnd(None if output is None else Path(output), quiet=quiet)
     try:
-        overview, outcome = front_end.simulate(experiment)
+        with importing_from([experiment.path.parent]):  # else each step would search the folder again
+            overview, outcome = front_end.simulate(experiment)
     except BaseException as error:
         if front_end.run is None:
             raise
@@ -243,8 +244,7 @@ class _PythonFrontEnd(FrontEnd[Overview]):
         with showing_progress(not self.quiet):
             validated = validate(experiment, self._folder)
         overview = overview_of(validated, self._folder)
-        section = value_at(experiment.short, TRAINING.name)
-        if section is not None and not value_at(section, "test_only"):
+        if not (validated.plan.is_study or validated.plan.options.test_only):
             self.interruption_hint = overview.interruption_hint()
         return overview
 

@@ -53,7 +53,11 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "is_plain_mean": (("push", "_push"), False),
     "is_only_mean_and_step": (("push", "merge"), False),
     "converts_plainly": (("arrays", "as_first"), False),
+    "_reads_blocks": (("encode", "decode", "terms", "_limited", "_positions"), False),
     "call_of_merged": (("merged",), "needed"),
+    # coordinators and peers
+    "_sends_to_all_neighbours": (("receivers",), False),
+    "_records_use_of_epochs": (("epochs",), False),
     # Conductors
     "deploys_as_configured": (("deploy",), False),
     "only_runs_commands": (("run",), False),

@@ -149,3 +149,12 @@ def _loss_is_in_target_unit(result: Any, loss: str) -> bool:
         if isinstance(loss_value, float) and isinstance(score_value, float):
             return math.isclose(loss_value, score_value**power, rel_tol=1e-3)
     return False
+
+
+def round_shape_by_name(architecture: Any) -> str:
+    """Return the `RoundShape` of a run that has not stored it. This never imports a user's class."""
+    name = str(value_at(architecture, "type") or architecture).lower()
+    if value_at(architecture, "options", "mode") == "push":
+        return "turns"
+    shapes = {"server": "star", "hierarchy": "groups", "gossip": "neighbours"}
+    return shapes.get(name, "own" if "." in name else "")

@@ -16,6 +16,8 @@ from roleml.runs.run import Run
 
 #: the name of the options in the details of a run
 OPTIONS = "options"
+#: the name of the architecture's `RoundShape`, in the same place
+ROUND_SHAPE = "round_shape"
 #: the name of the position of a run's combination in its sweep, in the same place
 IN_SWEEP = "position_in_sweep"
 

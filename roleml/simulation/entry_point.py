@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
 from roleml.runs.run import Run
+from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.simulation.main_process.execution import execute, run_until_returned
 from roleml.simulation.virtual.caller import require_clock, run_virtually
 from roleml.simulation.worker_processes.auto import resolve_auto_workers
@@ -97,6 +99,9 @@ def _simulate(
         return run_virtually(experiment, record, on_progress=on_progress, keep_metrics=keep_metrics)
     experiment, why_one_worker = resolve_auto_workers(experiment)
     outcome = execute(experiment, Record(record, on_progress=on_progress), broker, keep_metrics=keep_metrics)
+    if experiment.footprint.params_bytes >= LARGE_BYTES:
+        gc.collect()  # the stopped actors refer to each other, and to their models
+        return_freed_memory()
     if why_one_worker:
         return replace(outcome, workers_note=f"1, since {why_one_worker}")
     return outcome

@@ -143,9 +143,9 @@ def _is_private_after_reopening(descriptor: int, target: str) -> bool:
             return True
     except OSError:  # another thread has closed it
         return False
-    # A large table is a finished temporary file, which is mapped read-only: see `SpooledArray`.
+    # A large table or model is a finished temporary file, which no map writes to: see `SpooledArray`.
     modes = {line.split()[1] for line in _memory_map().splitlines() if line.endswith(target)}
-    return target.endswith(" (deleted)") and modes == {"r--s"}
+    return target.endswith(" (deleted)") and bool(modes) and modes <= {"r--s", "rw-p"}
 
 
 def _is_dispensable(descriptor: int, target: str) -> bool:

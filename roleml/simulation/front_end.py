@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager, nullcontext
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
+from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
 from roleml.simulation.virtual.caller import require_clock, suggestion
@@ -19,6 +20,7 @@ class Summaries(Protocol):
 
     experiment: Experiment
     understood: str
+    model: Any
 
     def warn(self) -> None: ...
 
@@ -57,7 +59,8 @@ class FrontEnd(ABC, Generic[S]):
                 if not self.quiet:
                     self.say(f"note: {speed_hint}")
             self.run = self.begin(experiment)
-            with self.run or nullcontext(), nullcontext() if self.quiet else summaries.told():
+            silenced = nullcontext() if self.quiet else summaries.told()
+            with self.run or nullcontext(), silenced, _keeping_on_disk(summaries.model):
                 outcome = self.launch(experiment)
         summaries.store_notes(outcome)
         if outcome.run is not None:
@@ -83,3 +86,12 @@ class FrontEnd(ABC, Generic[S]):
     def show_setup(self, text: str) -> None:
         """Show the summary before the run."""
         self.say(text)
+
+
+def _keeping_on_disk(model: Any) -> AbstractContextManager[None]:
+    """Return a context in which the model for a run's result waits on disk, if it is a large torch model."""
+    if not is_instance_by_name(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
+        return nullcontext()
+    from roleml.library.models.torch.memory import weights_on_disk  # needs torch
+
+    return weights_on_disk(model.module)

@@ -1,14 +1,20 @@
-"""The memory that worker processes need, and that is available. This works only on Linux."""
+"""The memory that a simulation and its workers need, and that is available. This works only on Linux."""
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import re
+import sys
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from roleml.core.builders.errors import ConfigError, Problem
+from roleml.library.models.footprint import Footprint
+from roleml.shared.units import size
+
+logger = logging.getLogger("roleml.simulation")
 
 #: More than a worker needs for its imports. With less memory for each, one is measured first.
 PLENTY_BYTES = 1 << 30
@@ -50,6 +56,40 @@ def available_bytes() -> float:
 def is_plenty_for(workers: int) -> bool:
     """Return True if the available memory surely suffices for the imports of this number of workers."""
     return available_bytes() >= workers * PLENTY_BYTES
+
+
+def count_fitting_clients(client_bytes: int, free_bytes: float) -> int:
+    """Return the number of clients that may train at a time, which is at least 1.
+
+    Each gets twice its `client_bytes`, since the size of its activations is unknown.
+    """
+    return int(min(max(free_bytes / (2 * client_bytes), 1), sys.maxsize))
+
+
+def plan_clients_at_once(footprint: Footprint, workers: int, idle_bytes: float) -> int:
+    """Return the number of clients that each worker may train at a time. Warn if not even one fits.
+
+    Args:
+        idle_bytes: the memory that the models of idle clients may take.
+    """
+    free_bytes = available_bytes()
+    least_bytes = footprint.server_bytes + workers * footprint.client_bytes
+    if least_bytes > free_bytes:
+        remedies = ["train only a part of the model, such as adapters"]
+        if workers > 1:
+            remedies.append("use fewer workers")
+        if footprint.optimizer_bytes:
+            remedies.append(f"use SGD without momentum ({size(workers * footprint.optimizer_bytes)} less)")
+        logger.warning(
+            "this run will probably run out of memory: with %s of weights, it needs at least %s, and %s are "
+            "free; %s, or give the machine or container more memory",
+            size(footprint.params_bytes),
+            size(least_bytes),
+            size(free_bytes),
+            ", ".join(remedies),
+        )
+    spare_bytes = free_bytes - footprint.server_bytes - idle_bytes
+    return count_fitting_clients(footprint.client_bytes, spare_bytes / workers)
 
 
 def _cgroup_folders(controller: _Controller) -> set[Path]:

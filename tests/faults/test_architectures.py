@@ -32,9 +32,9 @@ EPOCH = "tests.faults.resumable:Model.train"
 WRITE = "roleml.core.actor.checkpoints:Checkpoints._write"
 TELL = "roleml.library.rounds.coordinating:BaseCoordinator._tell"
 ASK = "roleml.library.rounds.answers:Answers.ask"
-STEP = "roleml.library.architectures.hierarchy:EdgeAggregator._ask_clients"
-MERGE = "roleml.library.architectures.gossip:Peer._merge"
-OFFER = "roleml.library.architectures.gossip:Peer._train"
+STEP = "roleml.library.architectures.hierarchy:EdgeAggregator._train_step"
+MERGE = "roleml.library.architectures.round_peer:RoundPeer._merge_offers"
+OFFER = "roleml.library.architectures.peer:BasePeer._train"
 MASK = "roleml.library.secure.client:ClientSide.mask"
 
 STEPS = {"aggregators": 2, "steps": 2}
@@ -105,6 +105,16 @@ def conductor_on(broker: str) -> Iterator[Probe]:
         actor.stop(1)
 
 
+def write_configs(folder: Path, configs: Mapping[str, Any]) -> None:
+    for name, config in configs.items():
+        members = {key: list(map(str, each)) for key, each in config["relationships"].items()}
+        for role in config["roles"].values():
+            for element in role.get("impl", {}).values() if isinstance(role, dict) else ():
+                if isinstance(element, dict) and "serializer_destination" in element:
+                    element["serializer_destination"] = Path(element["serializer_destination"]).name
+        save_yaml(str(folder / f"{name}.yaml"), {**config, "relationships": members})
+
+
 def disturbed(
     experiment: simulation.Experiment, broker: str, points: Mapping[str, str], *, restarts: bool = True
 ) -> tuple[Any, dict[str, Any]]:
@@ -123,13 +133,7 @@ def disturbed(
             if restarts and not over:
                 start(name)
 
-        for name, config in configs.items():
-            members = {key: list(map(str, each)) for key, each in config["relationships"].items()}
-            for role in config["roles"].values():
-                for element in role.get("impl", {}).values() if isinstance(role, dict) else ():
-                    if isinstance(element, dict) and "serializer_destination" in element:
-                        element["serializer_destination"] = Path(element["serializer_destination"]).name
-            save_yaml(str(folder / f"{name}.yaml"), {**config, "relationships": members})
+        write_configs(folder, configs)
         programs, over = {name: start(name, points.get(name, "-")) for name in configs}, []
         stack.callback(over.append, True)
         wait_until(lambda: all((folder / f"{name}.ready").exists() for name in configs), 4 * DEADLINE_S)

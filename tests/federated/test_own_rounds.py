@@ -95,7 +95,7 @@ def test_rounds_pass_through_collect_and_keep_their_participation(architecture, 
             seen.extend(total.count for total in sums)
             return sums
 
-    for module in ("coordinator", "hierarchy"):
+    for module in ("coordinator", "base_aggregator"):
         monkeypatch.setattr(f"roleml.library.architectures.{module}.Aggregation", WithoutFirstClient)
     train(architecture, **options)
     assert seen == counts

@@ -22,7 +22,7 @@ COUNTS = Counter()
 
 
 class Counted:
-    """Counts its instances, whether they are built or copied."""
+    """A base class that counts its instances, whether they are built or copied."""
 
     def __new__(cls, *_, **__):
         COUNTS["models"] += 1

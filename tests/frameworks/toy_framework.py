@@ -11,7 +11,7 @@ from roleml.shared.importing import as_definition
 
 
 class Network:
-    """A model of the framework. It is callable, but it is no function that builds a model."""
+    """A model of the framework. It is callable, but it is not a function that builds a model."""
 
     def __init__(self, inputs=4, outputs=3):
         self.matrix = np.zeros((inputs, outputs))

@@ -21,7 +21,6 @@ from roleml.hub.site_rules.budget import Ledger
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.hub.site_rules.settings import DeviceSettings
-from roleml.library.architectures import hierarchy
 from roleml.library.updates.sender import Sender
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.compare.recorded_run import read_run
@@ -64,7 +63,7 @@ def hub_without_floors(monkeypatch: pytest.MonkeyPatch) -> None:
         (made := Sender(role)).required.clear()
         return made
 
-    monkeypatch.setattr(hierarchy, "Sender", sender)
+    monkeypatch.setattr("roleml.library.architectures.base_aggregator.Sender", sender)
 
 
 @pytest.fixture(scope="module")
@@ -176,13 +175,18 @@ def test_a_group_that_is_too_small_for_a_site_gets_nothing_even_if_the_device_di
     assert "its rule 'requires' needs 3 sites in a secure sum" in sites.run(run, rules, judges=False).error
 
 
-def test_peers_that_protect_their_records_pay_for_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "gossip", [GOSSIP, architecture("gossip", mode="push", by_age=True)], ids=["rounds", "push"]
+)
+def test_peers_that_protect_their_records_pay_for_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gossip: dict[str, Any]
+) -> None:
     pytest.importorskip("opacus")
     write_tables(tmp_path)
     model = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
     sites, public = Sites(tmp_path, monkeypatch, *NAMES[:2], keys=False), schema("ab", "label", size="number")
     assert "needs noise" in sites.run(study(**GOSSIP, **model, schema=public), {"epsilon": 9}).reasons[0]
-    run = study(**GOSSIP, **model, schema=public, epsilon=2, of="records", batch_size=400, rounds=1)
+    run = study(**gossip, **model, schema=public, epsilon=2, of="records", batch_size=400, rounds=1)
     seen = sites.run(run, {"epsilon": 9})
     assert (seen.reasons, seen.error) == ([], "")
     assert Ledger(tmp_path / NAMES[1]).charges()  # threads share the payer of the last device

@@ -23,7 +23,7 @@ def data(n=0):
 class Model:
     '''Client N moves the weight by N + 1. The weight has a second name, and there is a statistic.'''
     def __init__(self):
-        self.w, self.seen = np.zeros(2), np.zeros(1)
+        self.w, self.seen = np.zeros(5000), np.zeros(1)  # large enough to be sent only once
     def param_kinds(self):
         return {"w": "trained", "seen": "statistics", "same": "tied"}
     def get_params(self):
@@ -38,7 +38,7 @@ class Model:
 
 class Broken(Model):
     def train(self, data, **options):
-        self.w = np.full(2, np.nan)
+        self.w = np.full(5000, np.nan)
         return {}
 
 if __name__ == "__main__":

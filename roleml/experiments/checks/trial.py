@@ -14,6 +14,7 @@ from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.options import PARTS
+from roleml.library.models.arrays import is_tensor, named
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
 from roleml.library.rounds.metrics import plain_name
@@ -48,7 +49,7 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
         if plan.options.model is not None:
             algorithm = make_algorithm(method.algorithm)
             Algorithm.entries.put(algorithm, Entries.of(model))
-            algorithm.travelling(model.get_params())
+            _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
             if method.metric is not None and data is not None and data.size("validation"):
                 _require_metric(plan, method, (stand_in or model).test(list(data.first_batch("validation"))))
             if data is not None and data.source.datasets is not None and not plan.options.script:
@@ -57,6 +58,17 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
                 is_plain = choice.framework.takes_raw_batches and not has_own_test
                 _try_held_out_datasets(data, model if is_plain else None)
     return model
+
+
+def _refuse_sparse_tensors(params: Any) -> None:
+    """Raise ValueError if the parameters that a round sends include a sparse tensor."""
+    for name, value in named(params).items():
+        if is_tensor(value) and "sparse" in str(value.layout):
+            raise option_error(
+                "model",
+                f"has the sparse tensor {name!r}, which cannot be sent or averaged; if it is a constant, "
+                "write register_buffer(..., persistent=False), and otherwise convert it with to_dense()",
+            )
 
 
 def _try_held_out_datasets(data: Data, model: Any) -> None:

@@ -28,6 +28,7 @@ from roleml.library.compat import declared
 from roleml.library.conductor.helpers import match_actors
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.rounds.applied_options import withheld
 from roleml.library.rounds.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.library.updates.pipeline import read_steps
@@ -154,7 +155,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         has_steps = value_at(setup.options, "schedules", LOCAL_STEPS)
         if has_steps and not any(it.names[-1] == LOCAL_STEPS for it in settings(layout)):
             raise option_error("architecture", f"is {name}, whose 'build' gives 'local_steps' to no role")
-        layout = _with_check_of_options(layout, actor, setup, name)
+        layout = _with_check_of_options(layout, actor, setup, architecture)
     # `fleet` sets a minimum number of real devices, so a simulation does not need it
     return {
         key: value
@@ -164,13 +165,14 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
 
 
 def _with_check_of_options(
-    layout: Mapping[str, Any], actor: str, setup: Setup, name: str
+    layout: Mapping[str, Any], actor: str, setup: Setup, architecture: Architecture
 ) -> Mapping[str, Any]:
     """Return a user's layout, whose coordinator on `actor` notices if it ignores an option only it has.
 
     Raises:
-        ValueError: the architecture of this `name` gives the run's merger or update steps to no role at all.
+        ValueError: the architecture gives the run's merger or update steps to no role at all.
     """
+    name = _architecture_name(architecture)
     roles = layout["roles"]
     coordinator = roles[actor]["coordinator"]
     cls = value_at(coordinator, "class")
@@ -200,6 +202,14 @@ def _with_check_of_options(
             raise option_error(
                 "architecture", f"is {name}, whose 'build' gives the run's {option!r} to no role"
             )
+        elif option not in ("updates", "merger") and not _has_value(others, setup.options[option]):
+            must_apply.append(withheld(option, setup.options[option]))
+    selects_itself = setup.per_round is not None and "per_round" not in setup.options
+    if selects_itself and architecture.round_shape() not in ("turns", "groups"):  # these may ask all clients
+        must_apply.append(withheld("per_round", setup.per_round))
+    epochs = setup.options["epochs"]
+    if epochs != 1 and elsewhere.isdisjoint(("epochs", "num_epochs")) and not _has_value(others, epochs):
+        must_apply.append("epochs" if "epochs" in own else withheld("epochs", None))
     parameters = inspect.signature(cls).parameters.values()
     if not must_apply or not any(
         each.name == "must_apply" or each.kind is each.VAR_KEYWORD for each in parameters
@@ -207,6 +217,13 @@ def _with_check_of_options(
         return layout
     checking = {**coordinator, "options": {**own, "must_apply": must_apply}}
     return {**layout, "roles": {**roles, actor: {**roles[actor], "coordinator": checking}}}
+
+
+def _has_value(options: Any, wanted: Any) -> bool:
+    """Return True if nested mappings have a value under any key. The count 1 is not the share 1.0."""
+    if type(options) is type(wanted) and options == wanted:
+        return True
+    return isinstance(options, Mapping) and any(_has_value(each, wanted) for each in options.values())
 
 
 def _words_in(value: Any) -> set[str]:

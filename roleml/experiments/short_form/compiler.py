@@ -200,6 +200,7 @@ def _compile_training(plan: PlanOptions, decisions: Decisions) -> tuple[Config, 
         None if model is None else data.reading,
         rounds,
         architecture=architecture.describe(setup),
+        round_shape=architecture.round_shape(),
         samples=dict(zip(clients.actors or (), data.sizes or (), strict=False)),
     )
     if options.baselines:

@@ -9,6 +9,7 @@ from typing import Any
 from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.helpers import unescaped, varies
 from roleml.library.frameworks.table import ModelChoice
+from roleml.library.models.footprint import Footprint
 from roleml.runs.defaults import with_run_seed
 from roleml.runs.json_values import plain
 from roleml.runs.notes import RunNotes
@@ -94,6 +95,10 @@ class Description:
     assumed: Mapping[str, Any] | None = field(default=None, repr=False, compare=False)
     #: the notes that are known before the run, and the names of classes and clients
     notes: RunNotes = field(default_factory=RunNotes, repr=False, compare=False)
+    #: the sizes of the model, which are 0 until the validation has built it
+    footprint: Footprint = field(default_factory=Footprint, repr=False, compare=False)
+    #: the `RoundShape` of the architecture, if one has built the roles
+    round_shape: str = field(default="", repr=False, compare=False)
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

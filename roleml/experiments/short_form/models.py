@@ -63,7 +63,7 @@ def build_once(plan: Plan, element: Mapping[str, Any]) -> Any:
 
 
 def framework_for(trial: Trial) -> Framework:
-    """Return the framework that trains the user's model. Raises TypeError if there is none."""
+    """Return the framework that trains the user's model. Raises TypeError for an unsupported model."""
     model = trial.definition
     if isinstance(model, type) and issubclass(model, TrainableModel):
         named = framework_of(trial.options.model)

@@ -6,7 +6,6 @@ read the sites' data, so the same decisions come from a sample, or from the run 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,9 +13,9 @@ from typing import Any
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.models import framework_for, rehearsed_model, trial_of
 from roleml.experiments.short_form.plan import Plan
-from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.data.data import not_warning
 from roleml.library.data.options import DIVISION, OF_FILES
+from roleml.library.frameworks.stored_code import is_plain_name
 from roleml.library.frameworks.table import framework_of
 from roleml.shared.usage import CommandError
 
@@ -64,7 +63,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
     """Return the decisions of the run in `start_from`, or None if they do not hold for the plan's options."""
     if plan.earlier is None:
         return None
-    stored = StoredModel.at(plan.located(plan.options.start_from))
+    stored = plan.earlier.stored
     options = stored.data_options(plan.given)
     earlier_options = (stored.description.get("short_form") or {}).get("federated") or {}
     known = {**stored.schema, **options, **earlier_options}
@@ -95,7 +94,7 @@ def require_only_guesses(sample_format: SampleFormat) -> None:
     has_other_keys = sample_format.options.keys() - _GUESSED_OPTIONS or arguments.keys() - _FOUND_BY_TRIAL
     has_other_sizes = not all(type(size) is int for size in arguments.get("arguments", {}).values())
     loss = str(arguments.get("trial", {}).get("loss", "mse"))
-    if has_other_keys or has_other_sizes or not re.fullmatch(r"[\w-]+", loss):
+    if has_other_keys or has_other_sizes or not is_plain_name(loss):
         raise CommandError(
             "the description of the samples is not RoleML's; pass a sample of the data instead"
         )

@@ -6,13 +6,13 @@ Its weights only make sense with the column order, class order and scaling that 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.schema_matching import SchemaMatcher
+from roleml.experiments.short_form.stored_model import StoredModel
 from roleml.library.data.data import Data
 from roleml.library.data.options import DataOptions, listed
 from roleml.library.data.schema import Schema
@@ -33,8 +33,9 @@ ReadData = Callable[[Mapping[str, Any]], Data]
 class EarlierModel:
     """The schema and preprocessing of a saved model from which a new run starts."""
 
-    def __init__(self, description: Mapping[str, Any]) -> None:
-        """Take the facts of a saved model from `description`, the content of its `predictor.json`."""
+    def __init__(self, stored: StoredModel) -> None:
+        self.stored = stored
+        description = stored.description
         self.schema = Schema.of(description["schema"])
         model = description["model"]
         has_own_loop = framework_of(model["class"]).has_own_loop
@@ -56,11 +57,11 @@ class EarlierModel:
         predictor_file = file.with_name(PREDICTOR)
         if file.stem != "model" or not predictor_file.is_file():
             return None
+        stored = StoredModel.at(str(file))
+        if "schema" not in stored.description:
+            return None
         try:
-            description = json.loads(predictor_file.read_bytes())
-            if "schema" not in description:
-                return None
-            return EarlierModel(description)
+            return EarlierModel(stored)
         except (LookupError, TypeError, ValueError) as error:
             raise option_error("start_from", f"has a damaged {predictor_file}: {error}") from error
 

@@ -36,7 +36,9 @@ class StoredModel:
             folder = folder.parent
         try:
             description = json.loads((folder / PREDICTOR).read_bytes())
-        except (OSError, ValueError) as error:
+        except ValueError as error:
+            raise option_error("start_from", f"has a damaged {folder / PREDICTOR}: {error}") from error
+        except OSError as error:
             text = f"is {place}, which has no readable {PREDICTOR}; name the folder of a finished training"
             raise option_error("start_from", text) from error
         if not isinstance(description, dict) or not description.keys() >= {"model", "options"}:

@@ -19,6 +19,7 @@ from roleml.experiments.short_form.schedules import is_schedule
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.options import BatchOptions
 from roleml.library.frameworks.table import ModelChoice
+from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.statistics.options import StatisticsOptions
 from roleml.library.statistics.roles import StatisticsServer
@@ -40,7 +41,8 @@ _FOREST = {
 _NETWORK_OPTIONS = {
     *"epochs loss optimizer fit evaluate script script_args per_round start_from device normalize".split(),
     *"enough at_least deadline_s wait_for_lost max_seconds merger".split(),
-    *"local_steps precision accumulate max_grad_norm".split(),
+    "local_steps",
+    *STEP_OPTIONS,
     "scale_target",
     "metric_mode",
     "validate_every",

@@ -35,13 +35,14 @@ from roleml.hub.common.messages import (
     from_mapping,
 )
 from roleml.hub.common.record import Line, Record
-from roleml.hub.common.submission import RESERVED, Submission
+from roleml.hub.common.submission import RESERVED, Packed, Submission
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.folder import HUB_RECORD
 from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
+from roleml.shared.spool import moved_to_disk
 from roleml.shared.system_errors import explain
 from roleml.shared.usage import CommandError
 
@@ -86,7 +87,7 @@ class Hub(Role, Runnable):
         self._lock = threading.Lock()
         self._saving = threading.Lock()
         self._schedule = Schedule(time.time())
-        self._submissions: dict[str, bytes] = {}
+        self._submissions: dict[str, Packed] = {}
         self._announced: dict[int, tuple[str, bool]] = {}
         self._ended = threading.Event()
         self._keys = KeyDirectory(runs.with_name("keys.json"))
@@ -213,7 +214,7 @@ class Hub(Role, Runnable):
             self._schedule.lose(device.actor_name, time.time())
 
     @Service(expand=True)
-    def get_submission(self, caller: RoleInstanceID, token: str) -> bytes | None:
+    def get_submission(self, caller: RoleInstanceID, token: str) -> Packed | None:
         """Return the submission of a run in the caller's orders, or None if it is no longer among them."""
         with self._lock:
             for each in self._schedule.orders(caller.actor_name).runs:
@@ -246,6 +247,7 @@ class Hub(Role, Runnable):
         except ValueError as error:
             raise CallerError(str(error)) from error
         study = submission.study
+        stored = moved_to_disk(packed)
         tickets = self._schedule.tickets
         folders = [int(each.name) for each in self._runs.glob("*") if each.name.isdecimal()]
         with self._as_user(caller) as visible:
@@ -263,7 +265,7 @@ class Hub(Role, Runnable):
                 )
                 tickets[number].submitted = time.time()
                 tickets[number].labelled = {label: [] for label in study.labels}
-                self._submissions[submission.digest] = packed
+                self._submissions[submission.digest] = stored
                 self._applied = None
             ticket = tickets[number]
         if is_new:

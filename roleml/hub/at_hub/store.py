@@ -5,6 +5,7 @@ So the queue survives a lost or full disk, a folder from a backup, and the move 
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
 import zlib
@@ -16,8 +17,10 @@ from typing import Protocol
 from roleml.hub.at_hub.schedule import Ticket
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import OPEN, from_mapping
+from roleml.hub.common.submission import MOST_BYTES, Packed
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.replacing import replacing
+from roleml.shared.spool import moved_to_disk
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -78,8 +81,9 @@ class Store:
     def __init__(self, places: Sequence[Place]) -> None:
         self._copies = [_Copy(place) for place in places]
         self._state = State()
+        self._large_digests: set[str] = set()
 
-    def load(self) -> tuple[State, dict[str, bytes]]:
+    def load(self) -> tuple[State, dict[str, Packed]]:
         """Return the newest state, and the submissions of its open runs by digest.
 
         Raises the errors of `Place`, and CommandError if the only copies are damaged, or if any copy has a
@@ -97,11 +101,11 @@ class Store:
             for copy in self._copies:
                 value = copy.place.get(digest)
                 if value is not None:
-                    submissions[digest] = value
+                    submissions[digest] = moved_to_disk(value)
                     copy.submissions.add(digest)
         return newest, submissions
 
-    def save(self, state: State, submissions: Mapping[str, bytes]) -> bool:
+    def save(self, state: State, submissions: Mapping[str, Packed]) -> bool:
         """Update the copies that are outdated. Return false if none could be written."""
         if state != self._state:
             self._state = replace(state, revision=self._state.revision + 1)
@@ -114,12 +118,23 @@ class Store:
                 if not copy.failing:
                     logger.warning("a copy of the queue cannot be written; trying again: %s", error)
                 copy.failing = True
+        self._free_unused_weights(submissions)
         return any(copy.state is self._state for copy in self._copies)
 
-    def _write_copy(self, copy: _Copy, submissions: Mapping[str, bytes]) -> None:
+    def _free_unused_weights(self, submissions: Mapping[str, Packed]) -> None:
+        """Collect garbage if a large submission has come or gone. An idle hub would not do so for long.
+
+        A closed connection of pika is a reference cycle, with the frames of its callers and so their values.
+        """
+        large_digests = {digest for digest, packed in submissions.items() if len(packed) > MOST_BYTES}
+        if large_digests != self._large_digests:
+            self._large_digests = large_digests
+            gc.collect()
+
+    def _write_copy(self, copy: _Copy, submissions: Mapping[str, Packed]) -> None:
         """Write the state and the new submissions to one place, and delete those of ended runs there."""
         for digest in submissions.keys() - copy.submissions:
-            copy.place.put(digest, submissions[digest])
+            copy.place.put(digest, bytes(submissions[digest]))
             copy.submissions.add(digest)
         stored = {"format": FORMAT, **asdict(self._state)}
         copy.place.put(QUEUE, zlib.compress(json.dumps(stored).encode()))

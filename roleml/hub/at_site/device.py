@@ -25,7 +25,7 @@ from roleml.hub.common.messages import (
     from_mapping,
 )
 from roleml.hub.common.site_use import Use
-from roleml.hub.common.submission import Submission
+from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.censor import public_check_in
 from roleml.hub.site_rules.description import describe_site
@@ -35,6 +35,7 @@ from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
+from roleml.shared.spool import moved_to_disk
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -73,7 +74,7 @@ class Device(Role, Runnable):
         self._waiting = WaitingRuns(record.folder) if record else None
         self._settings = settings
         self._parts = parts
-        self._submissions: dict[str, bytes] = {}
+        self._submissions: dict[str, Packed] = {}
         self._verdicts: dict[str, str] = {}
         self._unapproved: list[str] = []
         self._judged: dict[str, _Judged] = {}
@@ -157,12 +158,12 @@ class Device(Role, Runnable):
             self._due.set()
         return orders
 
-    def _fetch_submission(self, token: str) -> bytes | None:
+    def _fetch_submission(self, token: str) -> Packed | None:
         """Return a run's packed submission from the cache or the hub, or None if the run has ended."""
-        packed: bytes | None = self._submissions.get(token) or self.call(
-            HUB_ROLE, "get-submission", {"token": token}
-        )
-        return packed
+        if token in self._submissions:
+            return self._submissions[token]
+        packed: bytes | None = self.call(HUB_ROLE, "get-submission", {"token": token})
+        return moved_to_disk(packed) if isinstance(packed, bytes) else packed
 
     def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
         """Check a run against the settings and the accepted keys, or return the cached result."""
@@ -172,7 +173,7 @@ class Device(Role, Runnable):
         submission = None
         result: Use | str
         try:
-            submission = Submission.unpack(self._submissions[run.token])
+            submission = Submission.unpack(self._submissions[run.token]).without_weights()
             if self._record is None:
                 result = refusal_reason(settings, run, submission) or Use()
             else:

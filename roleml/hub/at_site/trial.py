@@ -16,6 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from roleml.hub.common.messages import Assignment
+from roleml.hub.common.submission import Packed
 from roleml.hub.execution.supervisor import JOB, SUBMISSION, Job, process_environment
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -36,7 +37,7 @@ class WaitingRuns:
         self._folder = device_folder / WAITING
         self._written: dict[str, Job] | None = None
 
-    def update(self, settings: DeviceSettings, runs: Mapping[str, tuple[Assignment, bytes]]) -> None:
+    def update(self, settings: DeviceSettings, runs: Mapping[str, tuple[Assignment, Packed]]) -> None:
         """Store these runs, each with its packed submission by its digest, and delete all others."""
         jobs = {
             digest: Job(Assignment(run.number, run.owner, "trial"), settings.without_login(), "")

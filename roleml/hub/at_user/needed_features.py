@@ -31,6 +31,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "named parameters": any(map(_has_optimizer_with_names, models)),
         "validate_every": any("validate_every" in options_of(role) for role in roles),
         "scores of images": _sums_scores_of_images(roles),
+        "by_age": any(class_of(role) == PEER and options_of(role).get("by_age") for role in roles),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},

@@ -33,6 +33,8 @@ RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
 #: The limits for the settings and code of a run, and for its weights.
 MOST_BYTES = 8 << 20
 MOST_WEIGHT_BYTES = 1 << 30
+#: The result of `Submission.pack`. A large one is kept as a view of a temporary file.
+Packed = bytes | memoryview
 #: The values of `Study.needs` that this version supports.
 FEATURES = (
     "reader",
@@ -61,6 +63,7 @@ FEATURES = (
     "max_grad_norm",
     "validate_every",
     "scores of images",
+    "by_age",
     "per_round",
     "enough",
     "at_least",
@@ -240,7 +243,7 @@ class Submission:
         return Submission(content, sign(content, key_file), weights)
 
     @staticmethod
-    def unpack(packed: bytes) -> Submission:
+    def unpack(packed: Packed) -> Submission:
         """Undo `pack`, and check the form. Nothing is imported. Raises ValueError for an invalid one."""
         try:
             submission = from_mapping(Submission, _decode(packed))
@@ -256,6 +259,10 @@ class Submission:
         if _checksums(submission.weights) != study.weight_checksums:
             raise ValueError("the weights are not those with which the run was submitted")
         return submission
+
+    def without_weights(self) -> Submission:
+        """Return the submission with empty files of weights. A site's rules only need their names."""
+        return replace(self, weights=dict.fromkeys(self.weights, b""))
 
     def check_size(self) -> None:
         """Raise CommandError if the code or the weights exceed their limit."""
@@ -360,6 +367,6 @@ def _encode(value: Any) -> bytes:
     return bytes(Codec().encode(value).to_frame())
 
 
-def _decode(frame: bytes) -> Any:
+def _decode(frame: bytes | memoryview) -> Any:
     """Undo `_encode`. Raise CommandError if the content has a later format."""
     return checked_content(Codec().decode(Body.from_frame(frame)), "the submission")

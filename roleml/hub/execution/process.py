@@ -58,6 +58,7 @@ from roleml.library.models.sent_weights import provide_weights
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import wrapped_transports
+from roleml.shared import spool
 from roleml.shared.importing import guard_names
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import ago
@@ -165,6 +166,7 @@ class RunProcess:
     def load_code(self) -> None:
         """Unpack the modules of a trusted run. Restrict the names and the relative paths of any other."""
         provide_weights(self._submission.weights, self._folder / "weights")
+        self._submission = self._submission.without_weights()
         settings = self._job.settings
         if not is_trusted(settings, self._job.assignment.owner, self._submission):
             guard_names(Allowed(settings.allow))
@@ -319,6 +321,7 @@ class RunProcess:
 def main(folder: Path) -> NoReturn:
     """Run the job in the folder of a part, report its outcome to the supervisor, and end the process."""
     job = Job.read(folder)
+    os.environ.setdefault(spool.FOLDER, str(folder.absolute()))  # writable even in a read-only container
     reporter = Reporter(os.dup(1), job.settings.memory_mb)
     os.dup2(2, 1)  # roles may print
     reporter.start()

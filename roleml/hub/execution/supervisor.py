@@ -22,6 +22,7 @@ from roleml.hosting.foreground import NO_BROKER, describe
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.common.submission import Packed
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest
@@ -161,7 +162,7 @@ class Supervisor:
         self._children = Children()
         self._parts: dict[str, _Part] = {}
         #: None until the hub has answered
-        self._wanted: dict[str, tuple[Assignment, bytes]] | None = None
+        self._wanted: dict[str, tuple[Assignment, Packed]] | None = None
         self._tidy_at_s = 0.0
 
     def require_known_formats(self) -> None:
@@ -176,7 +177,7 @@ class Supervisor:
             with contextlib.suppress(OSError):  # the device refuses each run, and says why
                 self._record.lines()
 
-    def want(self, runs: Sequence[tuple[Assignment, bytes]]) -> None:
+    def want(self, runs: Sequence[tuple[Assignment, Packed]]) -> None:
         """Set the runs to work for, each with its submission. All other parts end."""
         self._wanted = {assignment.token: (assignment, packed) for assignment, packed in runs}
 
@@ -277,7 +278,7 @@ class Supervisor:
             part.counted = nbytes
         part.counted_s = time.monotonic()
 
-    def _start_process(self, part: _Part, packed: bytes) -> None:
+    def _start_process(self, part: _Part, packed: Packed) -> None:
         """Write the job and the `packed` submission into the part's folder, and start its process."""
         run = part.assignment
         settings = self._settings().without_login()

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import CodeType
 from typing import Any
 
+from roleml.core.actor.kept_payloads import NOT_KEPT
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.role.types import Message
 from roleml.hub.common.messages import CheckIn
@@ -190,7 +191,7 @@ class Censor:
 
     def _log_and_locate(self, traceback: str) -> str:
         """Write a traceback to the owner's log, and return its public part to append to the message."""
-        if self._error_log is not None:
+        if self._error_log is not None and NOT_KEPT not in traceback:  # that refusal is usual after a restart
             self._error_log.add(traceback)
         if self._code is None:
             return ""

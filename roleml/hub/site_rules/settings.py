@@ -32,6 +32,7 @@ from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, R
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
+from roleml.shared import spool
 from roleml.shared.launchers import launcher_command
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
@@ -315,6 +316,11 @@ def _validate_and_convert(
             values["launcher"] = shlex.join(launcher_command(values["launcher"], search_path, base))
         except ValueError as error:
             problems.add(("launcher",), str(error))
+    for variable in (spool.FROM_MB, spool.LIMIT_MB):
+        try:
+            spool.size_in(values.get("environment", {}), variable)
+        except ValueError as error:
+            problems.add(("environment", variable), str(error), at_value=True)
     problems.raise_if_any()
     if is_file:
         values = {key: [] for key in _ADMITTING if key in document} | values

@@ -78,7 +78,9 @@ class TableServer(Role):
         for name in {name for each in read_steps(updates) for name in each.options} & {"bits", "limit"}:
             warn_once(self.logger, f"{name!r} of 'secure-sum' has no effect on sums over tables; remove it")
         self.clients = ClientPool(self)
-        self.secure = step and SecureSums(self, step.threshold, step.timeout_s, pool=self.clients)
+        self.secure: SecureSums | None = None
+        if step is not None:
+            self.secure = SecureSums(self, step.threshold, step.timeout_s, pool=self.clients)
         self.deadline_s, self.at_least, self.min_clients = deadline_s, at_least, min_clients
         #: the clients that are asked
         self.members: list[RoleInstanceID] = []

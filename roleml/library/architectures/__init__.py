@@ -14,6 +14,7 @@ from roleml.exports import export_lazily
 
 if TYPE_CHECKING:
     from roleml.core.context import check_name
+    from roleml.library.architectures.active_peer import ActivePeer
     from roleml.library.architectures.asynchronous import Async
     from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
     from roleml.library.architectures.coordinator import Coordinator
@@ -23,9 +24,12 @@ if TYPE_CHECKING:
     from roleml.library.architectures.local import Local
     from roleml.library.architectures.neighbourhoods import NeighbourQuorum
     from roleml.library.architectures.observer import Observer
+    from roleml.library.architectures.peer import BasePeer, PeerModels
     from roleml.library.architectures.pooled import Pooled
     from roleml.library.architectures.registry import ARCHITECTURES, make_architecture
+    from roleml.library.architectures.round_peer import RoundPeer
     from roleml.library.architectures.server import Server
+    from roleml.library.architectures.serverless import Serverless
     from roleml.library.architectures.setup import ClientNames, Setup
     from roleml.library.architectures.turns import Turns
     from roleml.library.rounds.round import Round
@@ -35,8 +39,10 @@ if TYPE_CHECKING:
 __all__ = [
     "ARCHITECTURES",
     "FEATURES",
+    "ActivePeer",
     "Architecture",
     "Async",
+    "BasePeer",
     "ClientNames",
     "Coordinator",
     "Gossip",
@@ -45,10 +51,13 @@ __all__ = [
     "NeighbourQuorum",
     "Observer",
     "Option",
+    "PeerModels",
     "Pooled",
     "Round",
+    "RoundPeer",
     "RoundShape",
     "Server",
+    "Serverless",
     "Setup",
     "Turns",
     "check_graph",

@@ -13,6 +13,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.channels import Task
 from roleml.core.role.types import Message
+from roleml.library.compat import declared
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.aggregation import Aggregation, Group
@@ -60,6 +61,11 @@ class Coordinator(BaseCoordinator):
     runner = Added(cast(RoundRunner, None))
     """The `RoundRunner`, which selects the clients of each round, asks them, and waits for them."""
 
+    #: True if the option `epochs` differs from its default
+    __has_epochs = False
+    #: True if reading `epochs` marks that option as applied
+    _records_use_of_epochs = True
+
     _seeded_like = LIKE_THE_SERVER  # so that the first weights do not depend on the architecture
 
     def __init__(
@@ -102,11 +108,11 @@ class Coordinator(BaseCoordinator):
             schedules: further options of the clients' training, such as `lr`, each as a `Schedule`.
         """
         self.__schedules = {name: Schedule(value) for name, value in (schedules or {}).items()}
+        self.__has_epochs = epochs != 1
         if isinstance(epochs, Sequence | Mapping):
             self.__schedules["num_epochs"] = Schedule(epochs)
             epochs = cast(int, self.__schedules["num_epochs"](0))
         self.epochs = epochs
-        """The passes of a client over its data in the current round."""
         self.aggregation = Aggregation(
             self, algorithm=algorithm, updates=updates, optimizer=optimizer, merger=merger_factory(merger)
         )
@@ -126,16 +132,29 @@ class Coordinator(BaseCoordinator):
             Participation(per_round, enough, at_least, deadline_s),
         )
         Coordinator.runner.put(self, self._round_runner)
-        # a subclass may have taken an option for itself
         given = {"updates": updates, "merger": merger, **self._round_runner.participation.options()}
-        required = [name for name in must_apply if given.get(name)]
-        self.__option_check = OptionCheck(self, [*required, *self.__scheduled_options()])
+        given["epochs"] = self.__has_epochs and declared(self, "_records_use_of_epochs")
+        scheduled = dict.fromkeys(self.__scheduled_options(), True)
+        self.__option_check = OptionCheck(self, self.pool, [*must_apply, *scheduled], given | scheduled)
         #: the answers with errors that `ask` has got in this round; None once a call has succeeded
         self.__errors: list[Answer] | None = []
         self.__cancel_turns: list[Callable[[], object]] = []
         self.__current_round: Round | None = None
         #: the round that was trained during the clients' last test, and the function that loads its models
         self.__trained_ahead: tuple[Round | UnreachableQuorumError, Callable[[], None]] | None = None
+
+    @property
+    def epochs(self) -> int:
+        """The passes of a client over its data in the current round."""
+        if "epochs" not in vars(self):
+            raise AttributeError("'epochs' is set by the constructor of Coordinator")
+        if self.__has_epochs:  # code that reads the option is trusted to apply it
+            applied_options(self).add("epochs")
+        return cast(int, vars(self)["epochs"])
+
+    @epochs.setter
+    def epochs(self, value: int) -> None:
+        vars(self)["epochs"] = value
 
     @staticmethod
     def why_single_clients(options: Mapping[str, Any], elements: Mapping[str, Any]) -> str:
@@ -225,7 +244,9 @@ class Coordinator(BaseCoordinator):
             return self._run_rounds(rounds, lambda progress: self.__next_round(progress, rounds))
 
     def _usual_epochs(self) -> float | None:
-        return None if LOCAL_STEPS in self.__schedules else self.epochs
+        if LOCAL_STEPS in self.__schedules:
+            return None
+        return vars(self).get("epochs") or self.epochs  # without marking the option as applied
 
     @property
     def _trains_during_tests(self) -> bool:
@@ -239,9 +260,9 @@ class Coordinator(BaseCoordinator):
     def _before_rounds(self) -> None:
         self.__trained_ahead = None
         self.aggregation.describe(self.model())
-        self.__option_check.begin(self.model())
         if not self._waits:
             self.pool.wait_for(logger=self.logger)
+        self.__option_check.begin(self.model())
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
         self._cancel_open_calls()

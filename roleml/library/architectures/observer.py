@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from roleml.core.role.elements import Element
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.architectures.setup import Setup
 from roleml.library.models.arrays import as_array, is_numeric, named
+from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.peers.consensus import spread
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.evaluation import Evaluation
@@ -141,12 +141,25 @@ class Observer(Coordinator):
         super()._before_rounds()
         assert self._progress is not None
         if not self._progress.rounds_done:
-            self.first_params = copy.deepcopy(self.aggregation.sent(self.model().get_params()))
+            self.first_params = copy_to_disk(self.aggregation.sent(self.model().get_params()))
             self.__candidates.clear()
         self.__load_round(self._progress.rounds_done - 1)
 
     def _test(self, this: Round) -> None:
         """Make `model` the mean of the clients' models, test it, and add their `distance` to the result."""
+        distance = self.__load_mean(this.number) if self._has_model_of(this) else {}
+        super()._test(this)
+        if distance:
+            this.result = {**(this.result or {}), **distance}
+
+    def _adopt_models(self, progress: Progress) -> None:
+        """Make `models()` those of the last round, although they have arrived after its end."""
+        number = progress.rounds_done - 1
+        self.__candidates[number] = dict(self.models())
+        progress.result = {**(progress.result or {}), **self.__load_mean(number)}
+
+    def __load_mean(self, number: int) -> dict[str, float]:
+        """Make `model` the mean of the clients' models. Return the metric `distance`, if they have one."""
         fitting = self.__fitting(self.models(), self.first_params)
         if self.has_equal_shapes and len(fitting) < len(self.models()):
             raise ValueError(
@@ -155,10 +168,10 @@ class Observer(Coordinator):
             )
         if self.models() and not fitting:
             warn_once(self.logger, "no client has the shapes of the run's model, so use only own-models.npz")
-        self.model().set_params(self.__means.average(self.model(), fitting, number=this.number))
-        super()._test(this)
+        self.model().set_params(self.__means.average(self.model(), fitting, number=number))
         if self.models() and self.has_equal_shapes:
-            this.result = {**(this.result or {}), DISTANCE: self.__consensus_distance()}
+            return {DISTANCE: self.__consensus_distance()}
+        return {}
 
     def _snapshot_models(self) -> Callable[[], None]:
         load_mean = super()._snapshot_models()
@@ -270,7 +283,7 @@ class Observer(Coordinator):
         model = self.model()
         tests = {}
         clients = sorted(self.models())
-        mean = copy.deepcopy(model.get_params())
+        mean = copy_to_disk(model.get_params())
         try:
             for client in clients[:: math.ceil(len(clients) / most)]:
                 model.set_params(self.models()[client])

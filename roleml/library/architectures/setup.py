@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import copy
+import inspect
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from roleml.core.builders.value_types import without_empty
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.frameworks.table import framework_of
+from roleml.shared.importing import as_definition
 from roleml.shared.named import UNSAVED, as_plain
 
 __all__ = ["ClientNames", "Setup"]
@@ -65,13 +66,32 @@ class Setup:
 
     def coordinator(self, role_class: type | str, **options: Any) -> Config:
         """Return the role `coordinator`. `options` are added to those of the run, and None removes one."""
-        own = without_empty({**self.options, **options})
+        own = {**self.options, **options}
         return {**self.role(role_class, **own), "callers": [], "impl": dict(self.elements)}
 
     @staticmethod
     def role(role_class: type | str, **options: Any) -> Config:
-        """Return any other role, with the arguments of its class."""
+        """Return any other role, with the arguments of its class. None stands for an argument's default.
+
+        An argument without a default gets the value None.
+        """
+        given = {
+            key: value for key, value in options.items() if value is not None or _is_required(key, role_class)
+        }
         name = as_plain(role_class)  # with its class, which no message can carry
         if not name.startswith(UNSAVED):
             name = str(name)
-        return {"class": name, "options": as_plain(without_empty(options))}
+        return {"class": name, "options": as_plain(given)}
+
+
+def _is_required(argument: str, role_class: type | str) -> bool:
+    """Return True if a role's constructor, or one that gets its `**options`, requires an argument."""
+    if isinstance(role_class, str) and "." in role_class:
+        role_class = as_definition(role_class)
+    for cls in getattr(role_class, "__mro__", ()):
+        parameters = inspect.signature(cls.__init__).parameters
+        if argument in parameters:
+            return parameters[argument].default is inspect.Parameter.empty
+        if not any(each.kind is each.VAR_KEYWORD for each in parameters.values()):
+            break
+    return False

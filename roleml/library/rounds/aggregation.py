@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -11,8 +10,9 @@ from roleml.core.role.base import Role
 from roleml.library.algorithms import Algorithm, make_algorithm, saved_state
 from roleml.library.mergers.robust import MultiKrum, RobustMerger, models_needed_by
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
+from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.parameters import validate_update
+from roleml.library.models.parameters import validate_update, views_of
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.masked_sum import MaskedSum
@@ -32,6 +32,8 @@ from roleml.shared.errors import option_error
 class Aggregation(ServerStep):
     """The algorithm, the steps for updates, the merger and the optimiser of a server, with their state."""
 
+    #: False if the role never changes the parameters that it gives to `begin`, so that they need no copy
+    _models_may_change = True
     #: during `_collect_with`: the runner of the role, and its method that trains groups
     __collecting: tuple[RoundRunner, Callable[..., list[PartialSum]]] | None = None
 
@@ -155,7 +157,7 @@ class Aggregation(ServerStep):
             if model is not self._described:
                 self.describe(model)
             self._described = model
-            model = model.get_params()
+            model = views_of(model) or model.get_params()
         if cohort is None:
             if self.updates.needs_rounds:
                 raise ValueError(
@@ -167,8 +169,9 @@ class Aggregation(ServerStep):
         reason = self.updates.end(cohort)
         if reason is not None:
             raise RuntimeError(f"round {number + 1} cannot begin: {reason}")
-        # an answer may arrive when the model has already changed
-        this = self.new_round(copy.deepcopy(model), number, cohort, cohort.known)
+        if self._models_may_change:  # before all answers have arrived
+            model = copy_to_disk(model)
+        this = self.new_round(model, number, cohort, cohort.known)
         merger = self._merger() if self._merger else None
         return self.sum_for(this, LocalAggregator(self.optimizer, merger, weighted=self.weighted))
 
@@ -206,7 +209,7 @@ class Aggregation(ServerStep):
         With `may_skip`, each group trains as in `RoundRunner.train_or_skip`.
         """
         runner.aggregation = self  # a role may have replaced its aggregation
-        self.__collecting = (runner, runner.train_or_skip_each if may_skip else runner.train_groups)
+        self.__collecting = (runner, runner._train_or_skip_each if may_skip else runner.train_groups)
         try:
             return self.collect(groups, this, key=runner.next_key(), waits=runner.waits, **options)
         finally:

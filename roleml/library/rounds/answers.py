@@ -5,7 +5,7 @@ from __future__ import annotations
 import queue
 import time
 from collections.abc import Collection, Iterator, Mapping
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -16,6 +16,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
+from roleml.library.rounds.sent_models import SentModels
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
@@ -140,8 +141,16 @@ class Answers:
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
         new = {client: message for client, message in messages.items() if client not in back}
-        tasks = backend_of(self._role).call(self._role, self._channel, new, self._key, self._enqueue)
+        tasks = self._send(new if self._sent_models is None else self._sent_models.shorten(new))
         self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
+
+    def _send(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Invocation]:
+        return backend_of(self._role).call(self._role, self._channel, messages, self._key, self._enqueue)
+
+    @cached_property
+    def _sent_models(self) -> SentModels | None:
+        """The record of the sent models. Only a pool knows which of them its clients have kept."""
+        return None
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Report that a client is lost, back or has left. Any thread may call this."""
@@ -247,6 +256,9 @@ class Answers:
         if call is None or call.task is not task:  # the end of an earlier call of the same client
             return
         error = task.exception()
+        if self._sent_models is not None and self._sent_models.end_call(client, error):
+            calls[client] = call._replace(task=self._send({client: call.message})[client])
+            return
         lost = error is not None and isinstance(error.__cause__, MsgConnectionError)
         if lost and self._waits:
             self._lost[client] = call.message

@@ -21,6 +21,8 @@ from roleml.library.algorithms import saved_state
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
+from roleml.library.models.disk_copies import copy_to_disk
+from roleml.library.models.parameters import views_of
 from roleml.library.recorder.entries import WORST_CLIENTS, untested_values
 from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
@@ -273,10 +275,11 @@ class BaseCoordinator(Role):
             self.__is_due = self.goal.is_measurement_due(progress.rounds_done, this.shown, rounds)
             with measuring():
                 self._test(this)
-            if unmoved is not None:
+            if unmoved is not None and self._has_model_of(this):
                 unmoved.check(self.model(), this)
             self.__add_to_progress(this, progress)
             self._tell(this)
+            del this  # with the model from which the round began
             self.save_checkpoint()
         if reason is not None and 0 < rounds_before == progress.rounds_done:
             self.logger.warning(
@@ -293,6 +296,13 @@ class BaseCoordinator(Role):
 
     def _before_rounds(self) -> None:
         """Prepare a run, or the rest of an interrupted one."""
+
+    def _has_model_of(self, this: Round) -> bool:
+        """Return False if the result of a round that nobody measures has stayed at the clients."""
+        return True
+
+    def _load_last_model(self, progress: Progress) -> None:
+        """Fetch a result that has stayed at the clients, since the run has ended early."""
 
     def _cancel_open_calls(self) -> None:
         """Cancel the tasks that have outlasted their round."""
@@ -326,6 +336,7 @@ class BaseCoordinator(Role):
     def __measure_last_round(self, progress: Progress) -> None:
         """Measure the model of a run that has ended early, in a round that `validate_every` has left out."""
         self._cancel_open_calls()
+        self._load_last_model(progress)
         dataset, part = self.__data_for_rounds()
         measured: dict[str, Any] = {}
         with measuring():
@@ -506,7 +517,7 @@ class BaseCoordinator(Role):
     def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
         """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
-            params = progress.best and copy.deepcopy(self.model().get_params())
+            params = progress.best and copy_to_disk(views_of(self.model()) or self.model().get_params())
             self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
         result = progress.result
         if progress.best is not None:

@@ -132,14 +132,15 @@ class MaskedSum(PartialSum):
         merged, others = self._entries.split(
             self._secure.mean(total.values, self._updates.layout_of(this.sent))
         )
-        self._aggregator.add_mean(total.clients, merged)
-        this.votes.add(others)
-        this.forms = integers_in(merged, None)
         count = len(total.clients)
-        weight = float(total.values["weight"])
         warning = self._secure.coarseness(total.values, count)
         if warning:
             warn_once(self._role.logger, warning)
+        del total.values["update"]  # twice the size of the model, like the aggregator's sum
+        self._aggregator.add_mean(total.clients, merged)
+        this.votes.add(others)
+        this.forms = integers_in(merged, None)
+        weight = float(total.values["weight"])
         samples = float(total.values.get(SAMPLES, count))
         metrics = {name: mean for name, (mean, _) in means_of(total.values).items()}
         if SAMPLES in total.values:

@@ -62,11 +62,8 @@ class Participation:
 
     def quorum_sizes(self, cohort: int, minimum: int = 1) -> tuple[int, int]:
         """Return `enough` and `at_least` as numbers of answers from a cohort, neither below `minimum`."""
-        enough = max(answers_needed(self.enough or 1.0, cohort), minimum)
-        if not self.options():
-            return enough, minimum
-        at_least = min(answers_needed(self.at_least or 0.5, cohort), enough)
-        return enough, max(at_least, minimum)
+        enough, at_least = _count_quorum(self.enough or 1.0, at_least_in_force(self), cohort)
+        return max(enough, minimum), max(at_least, minimum)
 
     def require_possible(self, members: int, minimum: int = 1, holder: str = "the run") -> None:
         """Raise ValueError if the options need more than the `members`, or allow fewer than `minimum`.
@@ -91,6 +88,52 @@ class Participation:
                     name,
                     f"allows {allowed} in {holder}, and the merger or secure sum needs {minimum} clients",
                 )
+
+
+def at_least_in_force(participation: Participation, shape: str = "own") -> int | float:
+    """Return `at_least`, or its default in rounds of a `RoundShape`."""
+    if participation.at_least is not None:
+        return participation.at_least
+    if shape == "neighbours":
+        return 0
+    return 0.5 if shape == "star" or participation.options() else 1
+
+
+def sizes(
+    clients: int | float, enough: int | float, at_least: int | float, members: int, *, poisson: bool = False
+) -> tuple[float, int, int]:
+    """Convert a server's `clients`, `enough` and `at_least` to counts, for so many `members`.
+
+    With Poisson sampling, the first is an average. The round ends when all selected clients have answered.
+
+    Raises:
+        ValueError: there are not enough clients. The message begins with the name of the option.
+    """
+    if poisson:
+        if not isinstance(clients, float) or not 0 < clients <= 1:
+            raise option_error("clients", f"is {clients}; write a share such as 0.1 for 'sampling: poisson'")
+        if enough != 1.0:  # here, released configurations also write the integer 1 for all clients
+            raise option_error(
+                "enough", "is not possible with 'sampling: poisson', since quick clients would win"
+            )
+        return members * clients, members, 0
+    if isinstance(clients, float):
+        asked = share_of(members, clients)
+    else:
+        asked = clients
+    if not 0 < asked <= members:
+        raise option_error("clients", f"is {clients}, and the relationship 'client' has {members} members")
+    for name, wanted in (("enough", enough), ("at_least", at_least)):
+        number = answers_needed(wanted, asked)
+        if number > asked:
+            raise option_error(name, f"is {number}, and only {asked} clients are asked")
+    return asked, *_count_quorum(enough, at_least, asked)
+
+
+def _count_quorum(enough: int | float, at_least: int | float, cohort: int) -> tuple[int, int]:
+    """Convert `enough` and `at_least` to numbers of answers from a cohort. The first limits the second."""
+    quorum = answers_needed(enough, cohort)
+    return quorum, min(answers_needed(at_least, cohort), quorum)
 
 
 def answers_needed(option: int | float, asked: int) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from weakref import WeakKeyDictionary
 
 from roleml.core.context import RoleInstanceID
@@ -15,6 +16,7 @@ from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.pings import Pings
 from roleml.library.rounds.presence import CLIENT, Clients
+from roleml.library.rounds.sent_models import KeptModels, SentModels
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 
@@ -41,6 +43,7 @@ class ClientPool(Clients):
         self._open: WeakKeyDictionary[Answers, None] = WeakKeyDictionary()
         self._open_lock = threading.Lock()
         self._listeners: list[Callable[[RoleInstanceID], object]] = []
+        self._kept_models = KeptModels()
         self._pings = Pings(role)
         self._is_pinging = False
 
@@ -149,6 +152,10 @@ class _PoolAnswers(Answers):
         self._pool = pool
         #: the names of called roles that are not in the pool, such as a peer beside each trainer
         self._other_roles: frozenset[str] = frozenset()
+
+    @cached_property
+    def _sent_models(self) -> SentModels | None:  # in the constructor, the role may have no actor yet
+        return SentModels.of(self._role, self._channel, self._pool._kept_models)
 
     def ask(self, messages: Messages) -> None:
         members = self._pool.all()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 
 from roleml.core.context import RoleInstanceID
@@ -15,6 +15,18 @@ from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.pool import ClientPool
 from roleml.shared.deadline import Deadline
+
+
+def answers_until(
+    is_reached: Callable[[], bool], calls: Answers, timeout_s: float | None
+) -> Iterator[Answer]:
+    """Yield answers until a quorum is reached, no call is pending, or the time is over."""
+    for answer in calls.until(Deadline(timeout_s)):
+        may_stop = not is_summed(answer.value)  # a sum counts before all its answers have been yielded
+        yield answer
+        del answer  # with its update, before the next one is decoded
+        if may_stop and is_reached():
+            return
 
 
 class Quorum:
@@ -62,19 +74,19 @@ class Quorum:
         takes_all = expected <= this.enough and not self._deadline.limited
         if requests:
             self.answers.ask(self.total.summable(requests) if takes_all else requests)
-        for answer in self.answers.until(Deadline(self._deadline.seconds)):
+        for answer in answers_until(self._has_enough, self.answers, self._deadline.seconds):
             yield answer
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)
-            may_stop = not is_summed(answer.value)  # a sum counts before all its answers have been yielded
-            del answer  # with its update, before the next one is decoded
-            if may_stop and len(this.answers) >= this.enough:
-                break
+            del answer
         more = bool(selected) and this.asked.issuperset(selected)
         ends = len(this.answers) >= this.cohort.at_least or not (more or self.answers.missing)
         self.reached = ends and self.total.complete()
         if not ends and self.answers.pending:
             this.waited_s += self._deadline.seconds or 0.0
+
+    def _has_enough(self) -> bool:
+        return len(self.total.round.answers) >= self.total.round.enough
 
 
 class AnswerCount:

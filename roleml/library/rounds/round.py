@@ -12,47 +12,12 @@ from typing import Any
 from roleml.core.context import RoleInstanceID
 from roleml.library.models.entries import Votes
 from roleml.library.recorder.entries import TOTAL_SAMPLES
-from roleml.library.rounds.participation import answers_needed
+from roleml.library.rounds.participation import sizes as sizes  # noqa: PLC0414  # released here
 from roleml.library.updates.step import Cohort
 from roleml.shared.collections.nested import value_at
-from roleml.shared.errors import option_error
-from roleml.shared.shares import share_of
 
 #: the fields of a `Round` with the clients of a sum
 _BY_CLIENT = ("asked", "answers", "late_answers", "late", "lost", "empty", "failed")
-
-
-def sizes(
-    clients: int | float, enough: int | float, at_least: int | float, members: int, *, poisson: bool = False
-) -> tuple[float, int, int]:
-    """Convert the options `clients`, `enough` and `at_least` to counts, for so many `members`.
-
-    With Poisson sampling, the first is an average. The round ends when all selected clients have answered.
-
-    Raises:
-        ValueError: there are not enough clients. The message begins with the name of the option.
-    """
-    if poisson:
-        if not isinstance(clients, float) or not 0 < clients <= 1:
-            raise option_error("clients", f"is {clients}; write a share such as 0.1 for 'sampling: poisson'")
-        if enough != 1.0:  # here, released configurations also write the integer 1 for all clients
-            raise option_error(
-                "enough", "is not possible with 'sampling: poisson', since quick clients would win"
-            )
-        return members * clients, members, 0
-    if isinstance(clients, float):
-        asked = share_of(members, clients)
-    else:
-        asked = clients
-    if not 0 < asked <= members:
-        raise option_error("clients", f"is {clients}, and the relationship 'client' has {members} members")
-    numbers = []
-    for name, wanted in (("enough", enough), ("at_least", at_least)):
-        number = answers_needed(wanted, asked)
-        if number > asked:
-            raise option_error(name, f"is {number}, and only {asked} clients are asked")
-        numbers.append(number)
-    return asked, numbers[0], min(numbers)
 
 
 @dataclass

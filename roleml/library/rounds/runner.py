@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from roleml.core.actor.meter import restore_caused_bytes
 from roleml.core.context import RoleInstanceID
@@ -28,21 +28,30 @@ from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.quorum import AnswerCount, Quorum
+from roleml.library.rounds.quorum import AnswerCount, Quorum, answers_until
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.selection import Selector, draw_up_to, select_from_groups, select_from_pool
 from roleml.library.updates.step import Cohort
-from roleml.shared.deadline import Deadline
 
 Group = tuple[Any, Collection[RoleInstanceID]]
 """The parameters of a model, and the clients that train it."""
+
+Selections = Iterator[list[RoleInstanceID]]
+"""The clients to ask: first the cohort, and then replacements. If they end, the round gives up."""
 
 #: the clients' task
 TRAIN = "train2"
 #: A client that takes so many times as long as the fastest one counts as absent for `Absences`.
 _ABSENT_FACTOR = 20
-_WAITING_OPTIONS = ("enough", "at_least", "deadline_s")
+
+
+class Sizes(NamedTuple):
+    """The number of clients that a call asks, and its `enough` and `at_least` as numbers of answers."""
+
+    cohort: int
+    enough: int
+    at_least: int
 
 
 class SumFactory(Protocol):
@@ -150,18 +159,18 @@ class RoundRunner:
 
     def cohort(self) -> list[RoleInstanceID]:
         """Return the clients of this round: all available ones, or with `per_round` a fixed sample."""
-        applied_options(self._role).add("per_round")
         if self.participation.per_round is None:
             return self.available()
+        applied_options(self._role).add("per_round")
         if self._cohort is None:
-            self._cohort = draw_up_to(self._cohort_size(), self.available(), self._draws)
+            self._cohort = draw_up_to(self._sizes().cohort, self.available(), self._draws)
         return list(self._cohort)
 
     # training
 
     def new_quorum(self, total: PartialSum | GroupedSums, late_weight: float = 0.0) -> Quorum:
         """Open the calls for a sum. Late answers to the previous sum count in it with `late_weight`."""
-        applied_options(self._role).update(_WAITING_OPTIONS)
+        self._mark_quorum_applied(total.round.cohort.wanted, total.round.enough)
         late = LateAnswers(self.calls, late_weight, self.deadline)
         self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
         return Quorum(total, self._pool, self.calls, late, self.deadline)
@@ -208,18 +217,14 @@ class RoundRunner:
         if self.participation.options():
             cohort = set(self.cohort())
             if len(groups) == 1 and set(groups[0][1]) == cohort:
-                return [self._train_with_replacements(this, groups[0][0], options)]
+                everyone = [(groups[0][0], self._pool.all())]
+                return self._train(this, everyone, self._sizes(), self._replace_from_pool, options)
             if self.participation.per_round is not None:
                 groups = [(params, sorted(cohort.intersection(clients))) for params, clients in groups]
-        size = sum(len(clients) for _, clients in groups)
-        enough, at_least = self._quorum_among([client for _, clients in groups for client in clients], this)
+        size, enough, at_least = self._sizes_among([each for _, clients in groups for each in clients], this)
         # with fewer answers, it could be that no group has enough for its merger or secure sum
         enough = max(enough, len(groups) * (self._fewest_updates() - 1) + 1)
-        sums = self._begin_sums(this, groups, size, enough, at_least)
-        quorum = self.new_quorum(sums)
-        return self._fill_sums(
-            this, sums, quorum, lambda: select_from_groups(sums, quorum, self._draws), options
-        )
+        return self._train(this, groups, Sizes(size, enough, at_least), self._replace_within_groups, options)
 
     def train_or_skip(self, this: Round, params: Any, **options: Any) -> PartialSum:
         """Let a cohort train a model, as one group of a hierarchy does. Return the sum, and update `this`.
@@ -227,59 +232,79 @@ class RoundRunner:
         Other groups must not wait for this one. So if the cohort and its replacements give fewer than
         `at_least` answers, the sum is empty.
         """
-        return self._train_or_skip(this, (params, self.available()), options)
+        return self._train_or_skip_each(this, [(params, self.available())], **options)[0]
 
-    def train_or_skip_each(self, this: Round, groups: Sequence[Group], **options: Any) -> list[PartialSum]:
+    def _train_or_skip_each(self, this: Round, groups: Sequence[Group], **options: Any) -> list[PartialSum]:
         """Work like `train_or_skip` for each of these groups in turn, and return their sums."""
-        return [self._train_or_skip(this, group, options) for group in groups]
+        sizes = self._sizes()
+        sums = []
+        for params, clients in groups:
+            group = (params, clients if len(clients) >= sizes.at_least else ())
+            sums += self._train(this, [group], sizes, self._replace_or_give_up, options)
+            if not sums[-1].count:
+                this.lost |= self._pool.away()
+        return sums
 
-    def _train_or_skip(self, this: Round, group: Group, options: Mapping[str, Any]) -> PartialSum:
-        """Do the work of `train_or_skip` with a cohort from the clients of one group."""
-        size = self._cohort_size()
-        enough, at_least = self.participation.quorum_sizes(size, self._fewest_updates())
-        params, clients = group
-        if len(clients) < at_least:
-            clients = []
-        sums = self._begin_sums(this, [(params, clients)], size, enough, at_least)
+    def _train(
+        self,
+        this: Round,
+        groups: Sequence[Group],
+        sizes: Sizes,
+        selections: Callable[[GroupedSums, Quorum], Selections],
+        options: Mapping[str, Any],
+    ) -> list[PartialSum]:
+        """Let the clients of `selections` train their groups' models. Return the sums, and update `this`."""
+        sums = self._begin_sums(this, groups, sizes)
         quorum = self.new_quorum(sums)
-        selections = itertools.count(1)
+        selected = selections(sums, quorum)
+        with quorum.answers:
+            self.reach_quorum(
+                quorum,
+                next(selected),
+                lambda: next(selected, None),
+                lambda clients: dict.fromkeys(clients, options),
+            )
+            quorum.late.leave_behind(quorum.answers, sums.round)
+        self._discard_small_sums(sums)
+        this.include({"late": sums.round.late, "waited_s": sums.round.waited_s})
+        for total in sums.sums:
+            this.include(total.round.record())
+            this.first_error = this.first_error or total.round.first_error
+        return sums.sums
 
-        def select() -> list[RoleInstanceID] | None:
-            further = select_from_groups(sums, quorum, self._draws)
-            if self.deadline.limited and next(selections) > self.MOST_SELECTIONS:
-                further = []
-            if not further and quorum.answers.pending:
-                return None
-            return further
+    def _replace_within_groups(self, sums: GroupedSums, quorum: Quorum) -> Selections:
+        """Yield the groups' members that the round still needs, for as long as it asks."""
+        while True:
+            yield select_from_groups(sums, quorum, self._draws)
 
-        (total,) = self._fill_sums(this, sums, quorum, select, options)
-        if not total.count:
-            this.lost |= self._pool.away()
-        return total
+    def _replace_or_give_up(self, sums: GroupedSums, quorum: Quorum) -> Selections:
+        """Yield a group's cohort and its replacements, but do not wait for stragglers beyond these."""
+        for number, clients in enumerate(self._replace_within_groups(sums, quorum), 1):
+            if self.deadline.limited and number > self.MOST_SELECTIONS:
+                clients = []
+            if not clients and quorum.answers.pending:
+                return
+            yield clients
 
-    def _train_with_replacements(self, this: Round, params: Any, options: Mapping[str, Any]) -> PartialSum:
-        """Let the cohort train one model, and draw further clients until the round has `at_least` answers."""
-        size = self._cohort_size()
-        enough, at_least = self.participation.quorum_sizes(size, self._fewest_updates())
+    def _replace_from_pool(self, sums: GroupedSums, quorum: Quorum) -> Selections:
+        """Yield the cohort, and then replacements from all clients. If none is available, wait for one."""
         members = self._pool.all()
-        sums = self._begin_sums(this, [(params, members)], size, enough, at_least)
         sums.round.selected = self.cohort()
-        quorum = self.new_quorum(sums)
 
         def selector(args: Mapping[str, Any]) -> list[RoleInstanceID]:
             return draw_up_to(args["count"], sorted(members.difference(args["without"])), self._draws)
 
-        return self._fill_sums(this, sums, quorum, lambda: self.select(selector, quorum), options)[0]
+        while True:
+            yield self.select(selector, quorum)
 
     def select(self, selector: Selector, quorum: Quorum) -> list[RoleInstanceID]:
         """Let a selector draw the clients that a quorum still needs. If none is available, wait for one."""
         self.warn_of_long_wait(quorum.total.round)
         return select_from_pool(selector, quorum, self._role.logger, self.absences, waits=self.waits)
 
-    def _begin_sums(
-        self, this: Round, groups: Sequence[Group], size: int, enough: int, at_least: int
-    ) -> GroupedSums:
-        """Return an empty sum for each group, for a round with a cohort of `size` clients and this quorum."""
+    def _begin_sums(self, this: Round, groups: Sequence[Group], sizes: Sizes) -> GroupedSums:
+        """Return an empty sum for each group, with one cohort and quorum for all."""
+        size, enough, at_least = sizes
         aggregation = self.aggregation
         has_state = aggregation.optimizer is not None or declared(aggregation.algorithm, "acts_at_server")
         if len(groups) > 1 and has_state:
@@ -299,18 +324,8 @@ class RoundRunner:
         tally = Round(this.number, None, None, replace(this.cohort, wanted=size, at_least=at_least), enough)
         return GroupedSums(members, tally, threshold)
 
-    def _fill_sums(
-        self,
-        this: Round,
-        sums: GroupedSums,
-        quorum: Quorum,
-        select: Callable[[], list[RoleInstanceID] | None],
-        options: Mapping[str, Any],
-    ) -> list[PartialSum]:
-        """Run the round for the sums of some groups, copy its outcomes to `this`, and return those sums."""
-        with quorum.answers:
-            self.reach_quorum(quorum, select() or [], select, lambda clients: dict.fromkeys(clients, options))
-            quorum.late.leave_behind(quorum.answers, sums.round)
+    def _discard_small_sums(self, sums: GroupedSums) -> None:
+        """Empty the sums that have missed the quorum, or that are too small for the merger or secure sum."""
         fewest = self._fewest_updates()
         too_few = [total.count for total in sums.sums if 0 < total.count < fewest]
         if too_few:
@@ -320,39 +335,48 @@ class RoundRunner:
             text = f"a group keeps its model, since the merger or secure sum needs {fewest} updates"
             warn_once(self._role.logger, text)
         sums.discard_insufficient(fewest)
-        tally = sums.round
-        this.include({"late": tally.late, "waited_s": tally.waited_s})
-        for total in sums.sums:
-            this.include(total.round.record())
-            this.first_error = this.first_error or total.round.first_error
-        return sums.sums
 
     def _fewest_updates(self) -> int:
         """Return the number of updates below which a sum must not become a model."""
         return self.aggregation.fewest_updates(robustly=bool(self.participation.options()))
 
-    def _cohort_size(self) -> int:
-        """Return the number of clients that a round asks if enough are available."""
-        return self.participation.cohort_size(len(self._pool.all()), self._fewest_updates())
+    def _sizes(self) -> Sizes:
+        """Return the cohort size and the quorum of a whole round, if enough clients are available."""
+        fewest = self._fewest_updates()
+        size = self.participation.cohort_size(len(self._pool.all()), fewest)
+        return Sizes(size, *self.participation.quorum_sizes(size, fewest))
 
-    def _quorum_among(self, called: Collection[RoleInstanceID], this: Round) -> tuple[int, int]:
-        """Return `enough` and `at_least` for a call of some clients, which may be a part of the cohort.
+    def _sizes_among(self, called: Collection[RoleInstanceID], this: Round) -> Sizes:
+        """Return the size and the quorum of a call of some clients, which may be a part of the cohort.
 
         A part that is smaller than the round's `at_least` is one of several calls, as in sequential training.
         It outlasts the deadline only if the round could not reach a given `at_least` without it.
         """
         participation = self.participation
         size = len(called)
-        enough, round_at_least = participation.quorum_sizes(max(size, self._cohort_size()))
+        enough, round_at_least = participation.quorum_sizes(max(size, self._sizes().cohort))
+        at_least = participation.quorum_sizes(size)[1]
         if not participation.options() or size >= max(round_at_least, 2):
-            return enough, min(participation.quorum_sizes(size)[1], max(size, 1))
+            return Sizes(size, enough, min(at_least, max(size, 1)))
         others = set(self._cohort or self.available()).difference(called)
         if not others:
-            return enough, participation.quorum_sizes(size)[1]
+            return Sizes(size, enough, at_least)
         if participation.at_least is None:
-            return enough, 0
+            return Sizes(size, enough, 0)
         possible = others.difference(this.late, this.lost, this.failed).union(this.answers)
-        return enough, min(max(round_at_least - len(possible), 0), size)
+        return Sizes(size, enough, min(max(round_at_least - len(possible), 0), size))
+
+    def _mark_quorum_applied(self, called: float, enough: int) -> None:
+        """Record which options hold for a call of so many clients: see `OptionCheck`.
+
+        `enough` has no effect on a round that asks its cohort in parts of at most that size.
+        """
+        applied = applied_options(self._role)
+        applied.update(self.participation.options().keys() & {"at_least", "deadline_s"})
+        if self.participation.enough is None or "enough" in applied:
+            return
+        if called > enough or min(self._sizes().cohort, len(self.available())) <= enough:
+            applied.add("enough")
 
     # other tasks
 
@@ -378,8 +402,12 @@ class RoundRunner:
             replay: after a restart, use the stored `answers`, or `never` do so. With `nested`, the task also
                 gets the arg `key`, for the tasks that it calls in turn.
         """
-        applied_options(self._role).update(_WAITING_OPTIONS)
-        quorum = quorum or AnswerCount(*self._quorum_among(messages, this))
+        if quorum is None:
+            size, enough, at_least = self._sizes_among(messages, this)
+            self._mark_quorum_applied(size, enough)
+            quorum = AnswerCount(enough, at_least)
+        else:
+            applied_options(self._role).update(("enough", "at_least", "deadline_s"))
         key = "" if replay == "never" else self.next_key()
         if replay == "nested":
             messages = _with_args(messages, key=key)
@@ -389,12 +417,11 @@ class RoundRunner:
         with (pool or self._pool).calls(task, key=key, waits=self.waits) as calls:
             calls.ask(messages)
             while calls.pending and not quorum.is_reached():
-                for answer in calls.until(Deadline(timeout_s)):
+                for answer in answers_until(quorum.is_reached, calls, timeout_s):
                     quorum.add(answer)
                     self._record_duration(answer, this)
                     yield answer
-                    if quorum.is_reached():
-                        break
+                    del answer  # which may have a model, before the wait for the next one
                 if quorum.suffices_at_deadline():
                     break
             this.late.update(calls.missing)
@@ -427,6 +454,7 @@ class RoundRunner:
                 )
             if answer.error is not None or answer.value["update"] is not None:
                 total.add(answer)
+            del answer  # with its model, before the wait for the next one
         this.include({**total.round.record(), "asked": (), "answers": {}, "contributions": {}, "waited_s": 0})
         if not self.waits:
             this.lost |= pool.away()

@@ -194,6 +194,7 @@ class SecureSums:
                         take(str(answer.client), answer.value)
                 except (ValueError, RoleInteractionError) as error:
                     total.failed[answer.client] = str(error)
+                del answer  # with its masked values, before the next one is decoded
             if self.deadline_s is not None:
                 total.lost.update(answers.missing)
                 return
@@ -211,6 +212,7 @@ class SecureSums:
             if answer is None:
                 return
             yield answer
+            del answer
 
 
 def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:

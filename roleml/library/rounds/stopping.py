@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import math
 import uuid
 from collections.abc import Collection, Iterable, Mapping
@@ -419,7 +418,9 @@ def _needs_tally(key: str) -> bool:
 
 def _copy_for_storage(best: Best, key: str) -> Best:
     """Return a round with its own copy of the parameters, and without the tallies that it does not need."""
+    from roleml.library.models.disk_copies import copy_to_disk  # needs NumPy
+
     tests = best.tests
     if tests and not _needs_tally(key):
         tests = {client: test and (*test[:2], None) for client, test in tests.items()}
-    return replace(best, params=copy.deepcopy(best.params), tests=tests)
+    return replace(best, params=copy_to_disk(best.params), tests=tests)

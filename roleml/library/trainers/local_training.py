@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,6 +29,7 @@ from roleml.library.compat import declared
 from roleml.library.data.counting import Passes, count_samples, shown_pass
 from roleml.library.data.loading import Batches
 from roleml.library.models.bases import PartsWriteable
+from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.models.optimizers import LOCAL_STEPS
@@ -152,7 +152,7 @@ class LocalTrainer:
         algorithm.require_hooks(type(model))
         self.memory().updates = self.updates.pipeline
         # the steps compare with the server's model, and a model may change the arrays that it gets
-        self.load(model, copy.deepcopy(sent) if self.updates.pipeline else sent, request.caller)
+        self.load(model, copy_to_disk(sent) if self.updates.pipeline else sent, request.caller)
         # then only the weights are read after the epochs, and their copy may take the gradients' place
         ends_early = not declared(algorithm, "changes_training") and declared(model, "params_are_state_dict")
         frozen = frozen_weights_of(model)

@@ -83,7 +83,11 @@ class RecordTrainer(EpochTrainer):
         answer = super()._take_part(request)
         if answer["update"] is None:
             return answer
-        return {**answer, "epsilon_of_records": self._spent}
+        answer = {**answer, "epsilon_of_records": self._spent}
+        is_for_own_peer = request.caller[0] == self.id[0]
+        if is_for_own_peer:  # its observer may miss later turns, and then needs a bound
+            answer["epsilon_budget"] = float(self.epsilon)
+        return answer
 
     @property
     def _spent(self) -> float:

@@ -33,6 +33,7 @@ from roleml.runs.compare.own_models import (
     title_with_model,
     with_scores_by_model,
 )
+from roleml.runs.compare.quorums import quorum_warnings
 from roleml.runs.compare.recorded_run import RecordedRun, is_test, is_validation
 from roleml.runs.folder import CODE, CONFIG, RUN
 from roleml.runs.options import IN_SWEEP, compared_options
@@ -259,6 +260,7 @@ def compare(
         if client_metrics:
             warnings.append(f"the row of {folder} has {client_metrics}, which its clients measured")
     warnings += _mixed_clock_warnings(runs)
+    warnings += quorum_warnings(runs)
     warnings += _caveat_warnings(runs)
 
     groups = _sort_groups(groups)

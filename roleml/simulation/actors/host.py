@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import logging
 import os
 import sys
 import time
@@ -22,6 +23,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import logged_warnings
 from roleml.core.role.base import Role
 from roleml.core.role.metrics import METRICS
+from roleml.experiments.device_profiles import has_visible_outages
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
 from roleml.library.compat import may_reach_into_models
@@ -49,6 +51,8 @@ from roleml.simulation.simulated_devices.timeline import Timeline
 __all__ = ["Host", "Returned", "Stopped", "total"]
 
 T = TypeVar("T")
+
+logger = logging.getLogger("roleml.simulation")
 
 #: The time for an actor to stop after others have used up the timeout.
 LEAST_STOP_S = 0.1
@@ -84,6 +88,7 @@ class Host:
         self.logged: Logged = lambda item: None
         self._feed = Feed()
         self._limit = TaskLimit(lambda: self._feed.tasks_ended)
+        self._most_tasks = cores_for_worker(experiment.workers)
         self._feeds_logs = False
         self._dormant_names: Mapping[str, str] = {}
         self._all_configs: Mapping[str, Mapping[str, Any]] = {}
@@ -92,7 +97,7 @@ class Host:
     @cached_property
     def _timeline(self) -> Timeline:
         """The time of the simulated devices. It has a thread, so it is made after the workers were forked."""
-        return Timeline()
+        return Timeline(has_visible_outages=has_visible_outages(self._experiment.devices))
 
     def add_dormant(self, chosen: Mapping[str, str], configs: Mapping[str, Mapping[str, Any]]) -> None:
         """Also host the actors that `choose_dormant` has chosen. Call this first."""
@@ -236,6 +241,13 @@ class Host:
             if name in names:
                 process.start()
 
+    def limit_tasks(self, count: int) -> None:
+        """Let at most `count` tasks compute at a time, even with more cores. Call it before :meth:`begin`."""
+        self._limit.memory_limit = count
+        if count < self._most_tasks:
+            logger.info("the free memory limits the clients that train at a time in a process to %d", count)
+            self._most_tasks = count
+
     def begin(self, begin_s: float) -> None:
         """Begin the run: start the simulated devices' clock, whose zero is `begin_s` in `time.monotonic()`.
 
@@ -251,7 +263,7 @@ class Host:
         if self._experiment.clock == "virtual":  # one task runs at a time, and a resumed run keeps its time
             self._timeline.begin(0.0)
         else:
-            self._limit.begin(cores_for_worker(self._experiment.workers))
+            self._limit.begin(self._most_tasks)
             self._timeline.begin(begin_s)
         for process in self.processes.values():
             process.begin()

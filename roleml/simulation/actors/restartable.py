@@ -40,6 +40,7 @@ from roleml.simulation.groups.trainer import CLIENTS, GROUPS, ROLE, GroupTrainer
 from roleml.simulation.groups.workload import Workload
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.network import SimulatedTransport
+from roleml.simulation.simulated_devices.outages import leave_out_offline_clients
 from roleml.simulation.simulated_devices.pacing import Pacer
 from roleml.simulation.simulated_devices.timeline import Timeline
 
@@ -242,6 +243,8 @@ class SimulatedProcess:
         builder.load_config(own)
         with wrapped_transports(self._simulate_connection):
             actor = builder.build()
+        if self._timeline.has_visible_outages and actor.keeps_checkpoints:
+            leave_out_offline_clients(actor.roles.values())
         if self._feed.recorded_actors and CLIENTS not in config:
             self._accounts.append(mailbox_of(actor).account)
             self._accounts[-1].start_log(self._feed.recorded_actors)

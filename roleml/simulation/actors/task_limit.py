@@ -55,6 +55,8 @@ class TaskLimit:
     """
 
     def __init__(self, ended: Callable[[], int]) -> None:
+        #: the number of tasks that fit into memory, if it is known; set this before `begin`
+        self.memory_limit: int | None = None
         self._ended = ended
         self._lock = threading.Lock()
         self._cores: int | None = None  # only between `begin` and `end`
@@ -62,6 +64,7 @@ class TaskLimit:
 
     def begin(self, cores: int) -> None:
         """Let at most `cores` tasks compute at a time in this process, and keep adapting that limit."""
+        shared_pool().memory_limit = self.memory_limit
         self._cores = shared_pool().limit = cores
         if cores > 1:
             self._adapt_limit(self._ended(), time.process_time(), time.monotonic())
@@ -70,6 +73,7 @@ class TaskLimit:
         """Remove the limit."""
         with self._lock:
             self._cores = shared_pool().limit = None
+            shared_pool().memory_limit = None
             self._cancel_timer()
 
     def _adapt_limit(self, ended_before: int, used_before_s: float, before_s: float) -> None:

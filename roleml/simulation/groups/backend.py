@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.types import Message
 from roleml.library.rounds.backend import Invocation, Messages, Notify, PoolBackend
 from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.executors import shared_pool
 from roleml.simulation.groups.group_call import GroupCall, SummablePayloads
 from roleml.simulation.groups.lifeline import Lifeline
 
@@ -27,6 +28,8 @@ class Placement(dict[str, RoleInstanceID], PoolBackend):
 
     #: the group trainers that are in another process than their callers
     away: Collection[RoleInstanceID] = ()
+    #: the training samples of each client, if they are known and may decide the order of the clients
+    samples: Mapping[str, int] | None = None
 
     @cached_property
     def lifelines(self) -> dict[RoleInstanceID, Lifeline]:
@@ -48,8 +51,16 @@ class Placement(dict[str, RoleInstanceID], PoolBackend):
                 invocations.update(super().call(role, channel, group_messages, key, notify))
             else:
                 call = GroupCall(role, group, partial(notify, group), self.lifelines.get(group))
-                invocations.update(call.begin(channel, group_messages, key))
+                invocations.update(call.begin(channel, self._largest_first(group_messages), key))
         return invocations
+
+    def _largest_first(self, messages: Messages) -> Messages:
+        """Sort clients that compute side by side, so that no large one runs alone at the end of a round."""
+        samples = self.samples
+        if not samples or shared_pool().limit in (None, 1):
+            return messages
+        clients = sorted(messages, key=lambda client: -samples.get(client[0], 0))
+        return {client: messages[client] for client in clients}
 
     def allow_sums(
         self, requests: Messages, arrays: Mapping[str, Any], get_terms: Callable[[], Mapping[str, Any] | None]

@@ -214,6 +214,8 @@ def _assign_to_groups(clients: list[str], experiment: Experiment, all_configs: D
     candidates = (f"group{number}" for number in count(1))
     free_names = (name for name in candidates if name not in all_configs)
     grouping = Grouping(role_count=len(clients) * len(all_configs.roles_of(clients[0])))
+    if experiment.short is not None and experiment.stack == 1:  # the order would decide who shares a stack
+        grouping.trainers.samples = experiment.description.samples
     for names in divide(clients, group_count, samples):
         group = next(free_names)
         grouping.members[group] = names

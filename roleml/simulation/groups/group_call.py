@@ -22,6 +22,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.accounting.notes import Note
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.accounting.scopes import Call, working_for
+from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 from roleml.shared.executors import Instant
 from roleml.simulation.groups.lifeline import Lifeline
 from roleml.simulation.groups.loops import ClientOutcome
@@ -165,6 +166,8 @@ class GroupCall(BatchCall):
         for total in reply["sums"]:
             summed_answers.update(answers_in_sum(total))
         for outcome in map(ClientOutcome._make, reply["outcomes"]):
+            if outcome.answer_bytes >= LARGE_BYTES:
+                return_freed_memory()  # the group has just freed its own copy
             client = RoleInstanceID(outcome.actor_name, outcome.role_name)
             self._end_account_entry(client, outcome)
             invocation = self._pending.pop(client, None)

@@ -117,22 +117,26 @@ class Lender:
 class Borrower:
     """One client's use of a `Lender`. Use it while you hold the lock of the client's role."""
 
-    __slots__ = ("_layer_modes", "_returned_names", "_workload", "lender", "owns_model")
+    __slots__ = ("_has_kept_borrowed", "_layer_modes", "_returned_names", "_workload", "lender", "owns_model")
 
     def __init__(self, lender: Lender, workload: Workload) -> None:
         self.lender = lender
         #: True once the client has kept a model, and borrows no more
         self.owns_model = False
+        self._has_kept_borrowed = False
         self._workload = workload
         #: the names of the weights that went back with the last model, and the modes of its layers
         self._returned_names: frozenset[str] = frozenset()
         self._layer_modes: bytes | None = None
 
     def run_with_model(self, message: Message, task: Callable[[bool], Any]) -> Any:
-        """Return the result of a task for this message. The task gets True if its model is a borrowed one."""
-        if self.owns_model:
-            return task(False)
+        """Return the result of a task for this message.
+
+        The task gets True if the message has weights, and the model is the lender's, which only reads them.
+        """
         names = sent_weight_names(message)
+        if self.owns_model:
+            return task(self._has_kept_borrowed and bool(names))
         shared = None
         if names:
             shared = self.lender.lend(
@@ -147,6 +151,7 @@ class Borrower:
         finally:
             self._layer_modes, has_other_changes = shared.leave()
             self.owns_model = has_other_changes or self._may_algorithm_refer_to(shared, answer)
+            self._has_kept_borrowed = self.owns_model
             if not self.owns_model:
                 self._workload.elements["model"].swap(None)
                 self._returned_names = names

@@ -14,15 +14,15 @@ from roleml.core.actor.error_translation import describe
 from roleml.core.role.helpers import check_cancelled
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.accounting.scopes import Scope, current_scope
+from roleml.shared.allocator import LARGE_BYTES
 from roleml.shared.executors import shared_pool, waiting
 from roleml.simulation.groups.tasks import ClientTask
+from roleml.simulation.memory import available_bytes, count_fitting_clients
 
 #: Outcomes of this total size make a reply, which is sent before the other clients are done.
 REPLY_BYTES = 4_000_000
 #: The limit for the loops of one call whose clients wait instead of computing, unless there are more cores.
 MOST_LOOPS = 32
-#: From this size of a model on, clients compute in waves, and none while the caller merges their outcomes.
-LARGE_BYTES = 32_000_000
 
 
 class ClientOutcome(NamedTuple):
@@ -46,7 +46,8 @@ class ClientLoops:
 
     A loop is one job of the process's pool of threads. One spare loop waits in the pool's queue, and begins
     when the pool has room. So there is a loop for each core, or a single one while `TaskLimit` finds the
-    tasks too short for threads.
+    tasks too short for threads. With a large model, clients compute in waves that fit into the free memory,
+    and none while the caller merges their outcomes.
 
     Args:
         run_task: returns a client's answer, and its bytes.
@@ -74,6 +75,9 @@ class ClientLoops:
         self._outcomes: list[ClientOutcome] = []
         self._outcome_bytes = 0
         self._largest_message_bytes = max(task.request_bytes for task in tasks)
+        self._clients_in_wave = len(tasks)
+        if self._is_model_large:  # each has at least its weights and their gradients
+            self._clients_in_wave = count_fitting_clients(2 * self._largest_message_bytes, available_bytes())
         self._has_spare_loop = False
         self._is_caller_waiting = False
         self._cancellation.when_cancelled(partial(_drop_pending, self._changed, self._pending))
@@ -126,9 +130,8 @@ class ClientLoops:
             return False
         cores = shared_pool().limit or 1
         if self._is_model_large:
-            return (
-                self._is_caller_waiting and self._outcome_bytes < REPLY_BYTES and self._running_count < cores
-            )
+            has_room = self._running_count < min(cores, self._clients_in_wave)
+            return has_room and self._is_caller_waiting and self._outcome_bytes < REPLY_BYTES
         # A waiting caller is about to take a full reply, so the loops already fill the next one.
         most_bytes = 2 * REPLY_BYTES if self._is_caller_waiting else REPLY_BYTES
         return self._outcome_bytes < most_bytes and self._running_count < max(MOST_LOOPS, cores + 1)

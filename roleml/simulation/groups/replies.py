@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.library.rounds.answers import Answer
+from roleml.shared.executors import shared_pool
 from roleml.simulation.groups.loops import ClientOutcome
 from roleml.simulation.groups.roster import Roster
 from roleml.simulation.groups.states import StateExporter
@@ -17,7 +18,8 @@ from roleml.simulation.groups.tasks import ClientTask
 if TYPE_CHECKING:
     from roleml.library.rounds.partial_sum import PartialSum
 
-#: Smaller answers wait for the next reply. Adding them in a row is faster than between trainings.
+#: On one core, smaller answers wait for the next reply: adding them in a row is faster than between
+#: trainings. With more cores, the others would be idle meanwhile.
 ADD_AT_ONCE_BYTES = 500_000
 
 
@@ -41,7 +43,7 @@ class ReplyWriter:
         self._summed_outcomes: list[ClientOutcome] = []
 
     def shrink_answer(self, task: ClientTask, answer: Any, answer_bytes: int) -> tuple[Any, int]:
-        """Add a large answer to its sum if possible. Return what remains to be sent, and its bytes.
+        """Add an answer to its sum, now or later. Return what remains to be sent, and its bytes.
 
         Any thread may call this. An invalid answer is sent as it is, so that the server records the reason.
         """
@@ -50,7 +52,7 @@ class ReplyWriter:
             state_bytes = self._states.unsent_checkpoint_bytes(task.target.actor_name)
         if task.target in self._sums:
             summand = Answer(task.target, task.message, answer)
-            if answer_bytes < ADD_AT_ONCE_BYTES:
+            if answer_bytes < ADD_AT_ONCE_BYTES and shared_pool().limit == 1:
                 self._deferred.append(summand)
             elif self._add_to_sum(summand):
                 return None, state_bytes

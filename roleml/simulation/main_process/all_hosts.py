@@ -37,7 +37,7 @@ from roleml.simulation.actors.dormant import choose_dormant
 from roleml.simulation.actors.host import Host, Stopped
 from roleml.simulation.groups.choice import choose_groups
 from roleml.simulation.groups.trainer import ROLE
-from roleml.simulation.memory import is_plenty_for, refuse_workers
+from roleml.simulation.memory import is_plenty_for, plan_clients_at_once, refuse_workers
 from roleml.simulation.simulated_devices.device import warn_of_unmatched, warn_of_unused
 from roleml.simulation.worker_processes.handles import Answer, BaseWorker, Worker, WorkerEndedError
 from roleml.simulation.worker_processes.placement import divide_among_workers
@@ -206,6 +206,7 @@ class Hosts:
             for source in sources:
                 self._record.tracker.expect(source)
             self._record.tracker.set_actors([actor for actor, _ in sources] or self.names)
+        self._fit_into_memory()
         self._call_all_hosts("begin", time.monotonic())
         self._rescue.is_running = not self._lost.done()
         if self._record.is_wanted:
@@ -300,6 +301,18 @@ class Hosts:
                 self._rescue.add(setup.configs[0]["name"], worker)
             if number == 1 and is_memory_scarce:
                 refuse_workers(count, worker.ask("measure").get())
+
+    def _fit_into_memory(self) -> None:
+        """Limit the clients that train at a time on this machine, and warn if the run does not fit at all."""
+        footprint = self._experiment.footprint
+        if not footprint.params_bytes:
+            return
+        local_workers = [worker for worker in self._workers if isinstance(worker, Worker)]
+        idle_bytes = min(self._experiment.idle_models_mb * 1e6, len(self.names) * footprint.client_bytes)
+        count = plan_clients_at_once(footprint, len(local_workers) or 1, idle_bytes)
+        self.here.limit_tasks(count)
+        for worker in local_workers:
+            worker.ask("limit_tasks", count).get()
 
     def _setup_for(self, names: Sequence[str]) -> Setup:
         """Return the settings and configurations that a worker needs to host these actors."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.embedded import copy_for_delivery
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
@@ -239,12 +240,12 @@ class SimulatedTransport(Transport):
             for envelope in envelopes:
                 self._receiver.returned(envelope, Absence.STOPPED)
             return
-        copy = body.snapshot()
+        copy = copy_for_delivery(body)
         self._up.push_message(envelopes, body.nbytes, lambda sent: self._transport.send(sent, copy))
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
         """Publish an event after the device's upload time."""
-        copy = body.snapshot()
+        copy = copy_for_delivery(body)
         self._up.push_message(
             [envelope], body.nbytes, lambda sent: self._transport.publish(sent[0], copy, stamps)
         )

@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from functools import partial
 
+from roleml.core.role.base import Role
 from roleml.messaging.transport import Presence, Transport
 from roleml.simulation.simulated_devices.availability import Availability
 from roleml.simulation.simulated_devices.timeline import Timeline
 
 #: The time until a broker notices a silent connection: two heartbeats of RoleML's default interval.
 DETECTION_S = 16.0
+
+
+def leave_out_offline_clients(roles: Iterable[Role]) -> None:
+    """Keep coordinators from waiting for offline clients only because they save checkpoints.
+
+    That default serves clients that restart. With visible outages, it would change what a run measures.
+    """
+    for role in roles:
+        if hasattr(role, "wait_for_lost"):  # other roles must run without NumPy, which this import needs
+            from roleml.library.rounds.coordinating import BaseCoordinator
+
+            if isinstance(role, BaseCoordinator) and role.wait_for_lost is None:
+                role.wait_for_lost = False
 
 
 class VisibleOutages:

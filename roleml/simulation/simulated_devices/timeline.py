@@ -21,7 +21,9 @@ class Timeline:
     Before :meth:`begin` and after :meth:`hurry`, all devices are perfect: there are no delays and no pauses.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_visible_outages: bool = False) -> None:
+        #: True if any device of the simulation has `outages: visible`
+        self.has_visible_outages = has_visible_outages
         self._begin_s: float | None = None
         self._condition = threading.Condition()
         self._due: list[tuple[float, int, Callable[[], object]]] = []

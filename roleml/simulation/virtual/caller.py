@@ -22,14 +22,12 @@ from roleml.experiments.device_profiles import keys_of
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.notebook import in_notebook
 from roleml.experiments.outcome import Outcome
-from roleml.experiments.short_form.options import FEDERATED
 from roleml.library.data.shown_warnings import told_warnings
 from roleml.library.models.torch.settings import changed_torch_settings
 from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
-from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
@@ -80,7 +78,7 @@ def _real_time_feature(experiment: Experiment, broker: str | None) -> str:
     """Return the start of a sentence about a feature that needs real time, as in "RabbitMQ needs", or ""."""
     if broker and not broker.startswith("embedded:"):
         return "RabbitMQ needs"
-    if value_at(experiment.short, FEDERATED, "script"):
+    if experiment.training_option("script"):
         return "the processes of 'script' need"
     actors = [experiment.actor, *(() if experiment.conducted else experiment.config["profiles"])]
     if any(each.get("tracing") for each in actors):

@@ -8,9 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.short_form.options import FEDERATED
 from roleml.runs.settings import settings
-from roleml.shared.collections.nested import value_at
 from roleml.shared.posix import has_posix
 from roleml.shared.shares import share_of
 from roleml.simulation import memory
@@ -51,14 +49,14 @@ def resolve_auto_workers(experiment: Experiment) -> tuple[Experiment, str]:
 
 def useful_workers(experiment: Experiment) -> int:
     """Return the largest number of workers that each have a core, a client, memory, and a GPU if needed."""
-    if not has_posix() or experiment.clock == "virtual" or value_at(experiment.short, FEDERATED, "script"):
+    if not has_posix() or experiment.clock == "virtual" or experiment.training_option("script"):
         return 1
     runs = int(os.environ.get(RUNS_AT_ONCE_VARIABLE, "1"))
-    worker_bytes = max(memory.own_bytes(), LEAST_WORKER_BYTES)
+    worker_bytes = max(memory.own_bytes(), LEAST_WORKER_BYTES) + experiment.footprint.client_bytes
     limits = [
         cores() // runs,
         _cohort_size(experiment) - experiment.remote_workers,
-        memory.available_bytes() / runs / worker_bytes,
+        (memory.available_bytes() / runs - experiment.footprint.server_bytes) / worker_bytes,
     ]
     gpus = count_gpus(experiment.config)
     if gpus:

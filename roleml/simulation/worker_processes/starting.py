@@ -14,8 +14,6 @@ from functools import partial
 from typing import NamedTuple
 
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.short_form.options import FEDERATED
-from roleml.shared.collections.nested import value_at
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import with_objects
 from roleml.shared.posix import require_posix
@@ -43,7 +41,7 @@ def require_process_support(experiment: Experiment) -> None:
     """Raise CommandError on Windows if the clients of a simulation would run in child processes."""
     if experiment.workers > 1:
         require_posix("the option 'workers'")
-    if value_at(experiment.short, FEDERATED, "script"):
+    if experiment.training_option("script"):
         require_posix("the option 'script'")
 
 
@@ -124,14 +122,14 @@ def _expected_obstacle(experiment: Experiment) -> str | None:
     """Return a reason against forking that the run will have by the time it needs workers, or None."""
     if experiment.track:
         return "a tracker has a thread"
-    if "cuda" in str(value_at(experiment.short, FEDERATED, "device")).lower():
+    if "cuda" in str(experiment.training_option("device")).lower():
         return "the run uses a GPU"
     return None
 
 
 def _has_torch_model(experiment: Experiment) -> bool:
     """Return True if the option `model` is a torch module, or the class of one."""
-    model = with_objects(value_at(experiment.short, FEDERATED, "model"))
+    model = with_objects(experiment.training_option("model"))
     if not isinstance(model, type):
         model = type(model)
     return any(base.__module__.startswith("torch.") for base in model.__mro__)

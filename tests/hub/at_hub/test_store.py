@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from pathlib import Path
 
 import pytest
@@ -52,6 +54,22 @@ def test_the_broker_keeps_the_last_value_of_a_key(double_url: str) -> None:
     assert [shelf.get(key) for key in "aabc"] == [b"3", b"3", b"2", None]
     shelf.delete("a")
     assert shelf.get("a") is None
+
+
+def test_the_weights_of_an_ended_run_are_freed(double_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("roleml.hub.at_hub.store.MOST_BYTES", 10)
+    store = Store([Shelf(BrokerURL.parse(double_url), "hub")])
+    packed = memoryview(bytes(100))
+    reference = weakref.ref(packed)
+    gc.disable()
+    try:
+        store.save(state_of("queued"), {"d0": packed})
+        store.save(state_of("running"), {"d0": packed})
+        del packed
+        store.save(state_of("stopped"), {})
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 def test_chunks_for_the_actor_of_a_run_are_known_as_those_of_a_task() -> None:

@@ -10,10 +10,13 @@ import pytest
 import roleml.hub.site_rules.policy
 import roleml.library.data.data
 import roleml.library.secure.client  # noqa: F401  # the censor knows the phrases of imported modules
+from roleml.core.actor.kept_payloads import NOT_KEPT
 from roleml.core.role.types import Message
 from roleml.hub.common.messages import Activity, CheckIn
 from roleml.hub.site_rules import censor as module
 from roleml.hub.site_rules.censor import Censor, public_check_in
+from roleml.hub.site_rules.tracebacks import ErrorLog
+from roleml.library.rounds.sent_models import _REFUSALS
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 
@@ -130,3 +133,16 @@ def test_a_check_in_has_no_local_paths(path: str) -> None:
 @pytest.mark.parametrize("text", ["zq zq 'zq'", "'zq' zq zq", "'zq', 'zq'"])
 def test_hidden_words_leave_no_single_quote(text: str) -> None:
     assert Censor().text(text) == "'…'"
+
+
+def test_the_hub_recognises_a_censored_request_to_send_a_model_again(censor: Censor) -> None:
+    unknown_class = "a.b:PayloadReference is not registered here: import and decorate its class first"
+    for error, (_, text) in zip((NOT_KEPT, unknown_class), _REFUSALS, strict=True):
+        assert text in censor.error(error)
+
+
+def test_the_request_to_send_a_model_again_is_no_error_for_the_owner(tmp_path: Path) -> None:
+    censor = Censor(error_log=ErrorLog(tmp_path / "errors.log"))
+    censor.error(NOT_KEPT, f"StatusError: {NOT_KEPT}")
+    censor.error("the role is paused", "StatusError: the role is paused")
+    assert (tmp_path / "errors.log").read_text().count("StatusError") == 1

@@ -100,6 +100,7 @@ def test_a_rule_has_short_forms(tmp_path: Path, text: str, expected: Any) -> Non
         ("requires: [secure-sum]\nrequires: [noise]", "given twice"),
         ("environment: {ROLEML_IDENTIFIERS: withhold}\nenvironment: {A: b}", "given twice"),
         ("environment: {ROLEML_IDENTIFIERS: hide}", "expected withhold"),
+        ("environment: {ROLEML_SPOOL_LIMIT_MB: 20GB}", "write a number of megabytes"),
         ("requires: [{secure-sum: {sites: 1}}]", "at least 2"),
         ("epsilon: {delta: 0.1}", "needs the key 'total'"),
         ("epsilon: {total: 1, delta: 1}", "a small probability"),

@@ -65,6 +65,21 @@ def test_a_hierarchy_with_two_levels():
     assert weight_of(train("hierarchy", 12, aggregators=[4, 2], steps=[2, 3])) == close(weight)
 
 
+@pytest.mark.parametrize(("aggregators", "steps"), [(2, 3), ([2, 1], [3, 1])])
+def test_a_hierarchy_clips_its_clients_and_not_its_groups(aggregators, steps):
+    norm, groups, models = 0.05, [(0, 1, 2), (3, 4, 5)], []
+    for group in groups:
+        weight = FIRST
+        for _ in range(3):
+            changes = [epoch(weight, *DATA[i]) - weight for i in group]
+            clipped = [change * min(1, 0.999 * norm / np.linalg.norm(change)) for change in changes]
+            weight = weight + np.average(clipped, axis=0, weights=[SIZES[i] for i in group])
+        assert np.linalg.norm(weight - FIRST) > 1.5 * norm  # so a second clipping would show
+        models.append(weight)
+    trained = train("hierarchy", 3, {"clip": norm}, aggregators=aggregators, steps=steps)
+    assert weight_of(trained) == close(mean_of_groups(models, groups))
+
+
 def test_a_hierarchy_takes_the_median_in_each_group_and_a_secure_sum_gives_the_mean():
     medians = [np.median([epoch(FIRST, *DATA[i]) for i in group], axis=0) for group in ((0, 1, 2), (3, 4, 5))]
     assert weight_of(train("hierarchy", 1, {"algorithm": "median"}, aggregators=2)) == close(

@@ -15,6 +15,8 @@ def test_no_round_passes_while_all_clients_are_away(tmp_path, name, options):
     short = experiment_in(tmp_path, {"architecture": {"type": name, "options": options}}).short
     device = {"seconds": {"train2": 0.1}, "running": [[0, 0.25], [1, None]]}
     section = {"devices": {"client.*": device}, "actor": {"checkpoint": str(tmp_path / "saved")}}
+    if options == PUSH:  # on a busy machine, the observer could record two rounds as one
+        section["clock"] = "virtual"
     experiment = simulation.Experiment(tmp_path / "study.yaml", {**short, "experiment": section})
     outcome = simulation.run(experiment.quieter(), record=tmp_path / "run")
     assert [bool(row.get("participants")) for row in outcome.metrics if "bytes" in row] == [True] * ROUNDS

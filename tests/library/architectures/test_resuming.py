@@ -58,13 +58,17 @@ def test_an_interrupted_run_and_a_longer_one_end_with_the_same_weights(name, mon
     assert resumed.metrics[-1]["total_bytes"] == whole.metrics[-1]["total_bytes"]
 
 
-@pytest.mark.parametrize(("name", "architecture"), [("async", {}), ("gossip", {"mode": "push"})])
-def test_a_run_without_rounds_continues_where_it_was(name, architecture, monkeypatch):
+@pytest.mark.parametrize(
+    ("name", "architecture", "possible_rounds"),
+    [("async", {}, [[3, 4]]), ("gossip", {"mode": "push"}, [[3, 4], [4]])],
+)
+def test_a_run_without_rounds_continues_where_it_was(name, architecture, possible_rounds, monkeypatch):
+    """Peers may be a whole round ahead of their observer. test_peers.py has both cases with exact times."""
     end_after_round(3, monkeypatch)
     with pytest.raises(HandlerError, match="the power is off"):
         train(name, 4, architecture, checkpoint="saved")
     resumed = train(name, 4, architecture, checkpoint="saved", resume=True)
-    assert [row["round"] for row in resumed.metrics] == [3, 4]
+    assert [row["round"] for row in resumed.metrics] in possible_rounds
 
 
 def test_baselines_resume_without_a_warning_about_their_trainers(monkeypatch):

@@ -1,0 +1,99 @@
+"""Gossip with the peers, the observer and the checkpoints of released versions."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.programs import Program, run_program
+from tests.released.test_actors import MODULE
+
+GOSSIP = "roleml.library.architectures.gossip"
+STUDY = """
+import sys
+from roleml import federated
+
+if __name__ == "__main__":
+    devices = {"client4": {"online": [[10**6, None]], "outages": "visible"}, "client.*": {"seconds": {"train2": 9}}}
+    run = federated.train(
+        "mlp", "digits", clients=4, rounds=int(sys.argv[2]), clock="virtual", devices=devices, quiet=True,
+        architecture={"type": "gossip", "options": {"graph": "complete", "mode": sys.argv[1]}},
+        checkpoint="saved", resume=True, wait_for_lost=False,
+    )
+    print([[row["round"], row["val_own_loss"]] for row in run.metrics])
+"""  # noqa: E501
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["rounds", "push"])
+def test_a_checkpoint_continues_with_its_rule(tmp_path, package_of, mode):
+    folder = tmp_path / "study"
+    folder.mkdir()
+    (folder / "study.py").write_text(STUDY)
+
+    def losses(version, rounds):
+        code, text = run_program(folder, "study", mode, str(rounds), PYTHONPATH=package_of(version))
+        assert code == 0, text
+        return dict(json.loads(text.splitlines()[-1]))
+
+    first = losses("8cd27e4", 2)
+    shutil.copytree(folder, tmp_path / "begun")
+    continued = losses(None, 3)
+    assert list(continued) == [3]
+    assert continued[3] < first[2]
+    if mode == "rounds":
+        shutil.rmtree(folder)
+        (tmp_path / "begun").rename(folder)
+        assert continued == pytest.approx(losses("8cd27e4", 3), rel=1e-7)
+
+
+@pytest.mark.slow
+def test_subclasses_of_peers_observers_and_aggregators_keep_their_results(tmp_path, package_of):
+    shutil.copy(Path(__file__).with_name("architecture_subclasses.py"), tmp_path / "study.py")
+    losses = []
+    for version in ("8cd27e4", None):
+        code, text = run_program(tmp_path, "study", PYTHONPATH=package_of(version))
+        assert code == 0, text
+        losses.append(json.loads(text.splitlines()[-1]))
+    released, current = losses
+    # in the last run, the library's own peers take their turns by themselves
+    assert current[:-1] == pytest.approx(released[:-1], rel=1e-7)
+
+
+@pytest.mark.broker
+@pytest.mark.parametrize("observer", [None, "8cd27e4"])
+def test_released_and_current_peers_gossip_in_both_modes(tmp_path, broker_url, package_of, observer):
+    (tmp_path / "mine.py").write_text(MODULE)
+    common = {"broker": broker_url, "log_file_path": ""}
+    model = {"class": "mine.Model"}
+    with ExitStack() as stack:
+        started = []
+        for n, version in enumerate([None, "8cd27e4"]):
+            data = {"constructor": "mine.data", "constructor_args": {"n": n}}
+            trainer = {"class": "epoch", "impl": {"model": model, "dataset": data}}
+            config = {"name": f"client{n}", "roles": {"trainer": trainer, "peer": f"{GOSSIP}.Peer"}}
+            config["relationships"] = {"peer": [f"client{1 - n}/peer"]}
+            (tmp_path / f"{n}.yaml").write_text(json.dumps(config | common))
+            client = Program(tmp_path, "roleml", "run", f"{n}.yaml", PYTHONPATH=package_of(version))
+            started.append(stack.enter_context(client))
+        for client in started:
+            client.line_with("(peer) is READY")
+        for in_rounds in (True, False):
+            role = {"class": f"{GOSSIP}.GossipObserver", "options": {"rounds": 6, "in_rounds": in_rounds}}
+            role["impl"] = {"model": model, "dataset": {"constructor": "mine.data"}}
+            members = {
+                "client": ["client0/trainer", "client1/trainer"],
+                "peer": ["client0/peer", "client1/peer"],
+            }
+            config = {"name": "server", "roles": {"coordinator": role}, "relationships": members}
+            (tmp_path / "server.json").write_text(json.dumps(config | common))
+            code, text = run_program(tmp_path, "mine", PYTHONPATH=package_of(observer))
+            assert code == 0, text
+            assert "continues without" not in text
+            weight = json.loads(text.partition("RESULT")[2].splitlines()[0])["accuracy"]
+            # the peers move the weight by 1 and by 2 in each training
+            assert weight == 6 * 1.5 if in_rounds else weight > 3
