@@ -34,6 +34,7 @@ BENCHMARKS: dict[str, list[str]] = {
     "reading": [],
     "disk": [],
     "large_model": [],
+    "hub_memory": [],
     "week": [],
 }
 #: the benchmarks whose number of runs for each program can be set

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from roleml.library.data.templates import XYDataset
 from roleml.library.data.views import DatasetView, DatasetViewFactory
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 from roleml.library.recorder.progress import OnProgress
+from roleml.runs.report.page import write_page
 from roleml.simulation import Experiment, run
 
 
@@ -31,9 +33,12 @@ def data(client: int, samples: int, batch_size: int = BATCH) -> DatasetView:
     return DatasetViewFactory(dataset, combiner=combine, batch_size=batch_size, always_combine=True)
 
 
-def simulate(task: Task, on_progress: OnProgress | None = None, **settings: Any) -> tuple[float, float]:
+def simulate(
+    task: Task, on_progress: OnProgress | None = None, *, reports: bool = False, **settings: Any
+) -> tuple[float, float]:
     """Return the seconds of the rounds, and the loss of the final model.
 
+    With `reports`, the run writes a record and a report, as `federated.train` always does.
     `settings` are keys of the section `experiment`, such as `workers`.
     """
     model = {"class": f"{__name__}.Model", "constructor_args": {"kind": task.model, "seed": 0}}
@@ -64,5 +69,10 @@ def simulate(task: Task, on_progress: OnProgress | None = None, **settings: Any)
         "experiment": {"commands": [f"call coordinator run num_rounds={task.rounds}"], **settings},
     }
     experiment = Experiment(Path(__file__).resolve(), config).quieter()
-    outcome = run(experiment, on_progress=on_progress)
+    if reports:
+        with tempfile.TemporaryDirectory() as folder:
+            outcome = run(experiment, record=Path(folder) / "run", on_progress=on_progress)
+            write_page(outcome.stored)
+    else:
+        outcome = run(experiment, on_progress=on_progress)
     return outcome.seconds, outcome.result["loss"]

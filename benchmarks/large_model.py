@@ -1,139 +1,132 @@
-"""The peak memory of a server and its clients with a large model, in copies of that model (Linux).
+"""The peak memory of simulations with a large model, in copies of that model (Linux).
 
-    python benchmarks/large_model.py [--broker URL] [--quick] [--json FILE]
+    python benchmarks/large_model.py [--quick] [--mb MB] [--only NAME] [--json FILE]
 
-Each actor is a new process, and reaches the others over RabbitMQ. Without a URL, this starts a broker like
-the tests. The model has 1 GB, which needs about 20 GB of free memory; with --quick, it has 100 MB. The memory
-that a process has before it builds its actor is not counted.
+The model has random weights in layers of 4 MB, and the clients have unequal numbers of samples. Each
+simulation runs in a new process on two cores. A copy is the growth of the peak memory beyond the user's own
+module, divided by the model's size. Pages that a file on disk backs do not count, since the kernel can drop
+them. `hub_memory.py` measures a hub and its sites.
 """
 
 from __future__ import annotations
 
 import argparse
+import gc
 import multiprocessing
+import os
+import re
+import tempfile
 import time
-from collections.abc import Iterator
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
-import torch
-from broker import open_url
-from raw_pika import Pipe, memory_bytes, reset_peak
-from rows import Row, report, write
-from torch import nn
-
-import roleml.essentials as rml
-from roleml.library.models.torch.classification import SimpleTorchXYModel
+from rows import Row, at_most, report, write
 
 MB = 1_000_000
-CLIENTS, ROUNDS, FEATURES = 2, 3, 1000
-#: the most copies at the server, and at a client
-TARGETS = {"server": 8, "client": 5}
-DEADLINE_S = 1800.0
+WIDTH = 1000
+LAYER_MB = 4
+CLIENTS = 8
+FINE_TUNING_CLIENTS = 4
+CORES = 2
+ROUNDS = 3
+SAMPLE_S = 0.002
+FROZEN_BASE = "frozen-base"
+#: the most copies with each architecture, and of the frozen base of a model with adapters
+TARGETS = {"server": 10, "async": 15, "hierarchy": 15, "gossip": 10 + 3 * CLIENTS, FROZEN_BASE: 2.5}
 
 
-class Model(SimpleTorchXYModel):
-    """Two layers with plain SGD. Nearly all weights are in one tensor, which is the hardest case."""
+def build_module(name: str, mb: int) -> Any:
+    """Return linear layers of this size. For the frozen base, only an adapter is trained."""
+    from torch import nn
 
-    def build_model(self, mb: int) -> tuple[nn.Module, torch.optim.Optimizer, nn.Module]:
-        width = mb * MB // 4 // (FEATURES + 3)
-        module = nn.Sequential(nn.Linear(FEATURES, width), nn.Linear(width, 2))
-        return module, torch.optim.SGD(module.parameters(), lr=1e-5), nn.CrossEntropyLoss()
+    layers = [nn.Linear(WIDTH, WIDTH) for _ in range(mb // LAYER_MB)]
+    for layer in layers:  # otherwise, the gradients vanish, and most weights never change
+        nn.init.normal_(layer.weight, std=WIDTH**-0.5)
+    module: Any = nn.Sequential(*layers, nn.Linear(WIDTH, 2))
+    if name != FROZEN_BASE:
+        return module
+    import peft
 
-
-def data(seed: int) -> list[tuple[torch.Tensor, torch.Tensor]]:
-    """Return two small batches."""
-    generator = torch.Generator().manual_seed(seed)
-    return [(torch.randn(4, FEATURES, generator=generator), torch.arange(4) % 2) for _ in range(2)]
-
-
-def _impl(mb: int, seed: int) -> dict[str, Any]:
-    return {
-        "model": {"class": Model, "constructor_args": {"mb": mb, "seed": 0}},
-        "dataset": {"constructor": data, "constructor_args": {"seed": seed}},
-    }
+    return peft.get_peft_model(module, peft.LoraConfig(target_modules=["0"]))
 
 
-def _server(clients: list[str], mb: int) -> dict[str, Any]:
-    options = {"rounds": ROUNDS, "clients": len(clients), "at_least": 1.0, "metric": "loss"}
-    roles = {
-        "client-selector": "random-selector",
-        "configurator": "configurator",
-        "aggregator": {"class": "aggregator", "impl": {"merger": "average"}},
-        "coordinator": {"class": "coordinator", "options": options, "impl": _impl(mb, 0)},
-    }
-    return {"roles": roles, "relationships": {"client": [f"{name}/trainer" for name in clients]}}
+def train(name: str, module: Any) -> None:
+    """Simulate some rounds, with validation and a test at the server."""
+    import torch
+
+    from roleml import federated
+
+    sizes = range(3, 3 + 2 * (CLIENTS + 2), 2)
+    test, validation, *data = [(torch.randn(size, WIDTH), torch.arange(size) % 2) for size in sizes]
+    options: dict[str, Any] = {"test": test, "validation": validation, "lr": 1e-3, "quiet": True}
+    if name == FROZEN_BASE:
+        data = data[:FINE_TUNING_CLIENTS]
+        options["optimizer"] = "adamw"
+    else:
+        options["architecture"] = name
+    with tempfile.TemporaryDirectory() as folder:
+        federated.train(module, data, rounds=ROUNDS, output=Path(folder, "run"), **options)
 
 
-def _run_actor(pipe: Pipe, config: dict[str, Any]) -> None:
-    """Run an actor, and send the growth of its memory: a server after its rounds, a client when asked."""
-    Model(mb=1).train(data(0))  # torch imports and allocates much at its first use
-    reset_peak()
-    before = memory_bytes("VmRSS")
-    builder = rml.ActorBuilder()
-    builder.load_config({**config, "log_console_level": "WARNING"})
-    actor = builder.build()
-    actor.start()
+def memory_bytes(pid: int | None, rows: str = "RssAnon|RssShmem") -> int:
+    """Add up rows of a process's status. By default, these are the memory that no disk backs."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return 1024 * sum(map(int, re.findall(rf"(?:{rows}):\s+(\d+)", status)))
+
+
+def _simulate(pipe: Connection, name: str, mb: int) -> None:
+    """Send the memory before a simulation. Afterwards, send the growth with files, and the processor time."""
+    from roleml.shared.allocator import return_freed_memory
+
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
+    train(name, build_module(name, LAYER_MB))  # the first run imports much
+    module = build_module(name, mb)
+    gc.collect()
+    return_freed_memory()
+    Path("/proc/self/clear_refs").write_text("5")  # forgets the earlier peak
+    resident = memory_bytes(os.getpid(), "VmRSS")
+    pipe.send(memory_bytes(os.getpid()))
+    began_s = time.process_time()
+    train(name, module)
+    pipe.send((memory_bytes(os.getpid(), "VmHWM") - resident, time.process_time() - began_s))
+
+
+def measure(name: str, mb: int) -> Row:
+    """Run one simulation in a new process, and watch its memory from this one."""
+    context = multiprocessing.get_context("spawn")
+    here, there = context.Pipe()
+    process = context.Process(target=_simulate, args=(there, name, mb))
+    process.start()
+    there.close()
     try:
-        pipe.send("started")
-        if "coordinator" in actor.roles:
-            actor.roles["coordinator"].call_task("coordinator", "run").result()
-        else:
-            pipe.recv()
-        pipe.send(memory_bytes("VmHWM") - before)
+        peak = before = here.recv()
+        while not here.poll(SAMPLE_S):
+            peak = max(peak, memory_bytes(process.pid))
+        with_files, processor_s = here.recv()
     finally:
-        actor.stop()
-
-
-def _next_from(pipe: Pipe) -> Any:
-    if not pipe.poll(DEADLINE_S):
-        raise TimeoutError(f"an actor has not answered within {DEADLINE_S:.0f} s")
-    return pipe.recv()
-
-
-def measure(url: str, mb: int) -> Iterator[Row]:
-    """Train for some rounds, and keep the best model."""
-    run, context = f"large-{time.monotonic_ns():x}", multiprocessing.get_context("spawn")
-    clients = [f"{run}-{number}" for number in range(1, CLIENTS + 1)]
-    configs = {
-        name: {"roles": {"trainer": {"class": "epoch", "impl": _impl(mb, number)}}}
-        for number, name in enumerate(clients, 1)
-    }
-    pipes, processes = [], []
-    try:
-        for name, config in {**configs, run: _server(clients, mb)}.items():
-            here, there = context.Pipe()
-            process = context.Process(
-                target=_run_actor, args=(there, {"name": name, "broker": url, **config})
-            )
-            process.start()
-            there.close()
-            pipes.append(here)
-            processes.append(process)
-            _next_from(here)
-        peaks = {"server": _next_from(pipes.pop())}
-        for pipe in pipes:
-            pipe.send("end")
-        peaks["client"] = max(map(_next_from, pipes))
-        for process in processes:
-            process.join(DEADLINE_S)
-    finally:
-        for process in processes:
-            process.kill()
-    for name, most in TARGETS.items():
-        copies, absolute = peaks[name] / (mb * MB), f"{peaks[name] / MB:,.0f} MB"
-        yield Row(f"copies of {mb:,} MB at a {name}", copies, f"at most {most}", copies <= most, absolute)
+        process.kill()
+        process.join()
+    if name == FROZEN_BASE:
+        label = f"copies of a frozen base of {mb:,} MB with {FINE_TUNING_CLIENTS} clients"
+    else:
+        label = f"copies of {mb:,} MB with {CLIENTS} clients: {name}"
+    absolute = f"{with_files / (mb * MB):.1f} with mapped files; {processor_s:.0f} s of processor time"
+    return at_most(label, (peak - before) / (mb * MB), TARGETS[name], absolute)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--broker", help="amqp://user:password@host/vhost; a private node if not given")
-    parser.add_argument("--quick", action="store_true", help="a model of 100 MB")
+    parser.add_argument("--quick", action="store_true", help="only the server and the frozen base")
+    parser.add_argument("--mb", type=int, default=100, help="the size of the model")
+    parser.add_argument("--only", choices=TARGETS, action="append", help="only this simulation")
     parser.add_argument("--json", type=Path, help="also write the rows to this file")
     options = parser.parse_args()
-    with open_url(options.broker) as (url, _):
-        rows = list(measure(url, 100 if options.quick else 1000))
-    report(rows, "a large model: peak memory")
+    if options.mb < LAYER_MB or options.mb % LAYER_MB:
+        parser.error(f"--mb must be a positive multiple of {LAYER_MB}")
+    names = options.only or (["server", FROZEN_BASE] if options.quick else list(TARGETS))
+    rows = [measure(name, options.mb) for name in names]
+    report(rows, "simulations with a large model: peak memory")
     write(rows, options.json)
 
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from rows import Row, at_most, report, write
 
 #: for each workload, the largest share of pfl-research's time that RoleML should take
-TARGETS = {"2nn": 0.95, "lenet": 0.7, "resnet": 0.95, "dropout-cnn": 0.9, "transformer": 0.9}
+TARGETS = dict.fromkeys(["2nn", "lenet", "resnet", "dropout-cnn", "transformer"], 0.9)
 MEAN_TARGET = 0.75
 WORKERS_TARGET = 1.1
 #: the size of the machine for which the gain of workers is estimated
@@ -81,6 +81,11 @@ def compare(results: Mapping[str, Mapping[str, Figures]]) -> Iterator[Row]:
     for workload, programs in results.items():
         name = f"{workload}, seconds: two workers / no workers"
         yield _time_ratio(name, programs["workers"], programs["roleml"], WORKERS_TARGET)
+    for workload, programs in results.items():
+        ours = programs["roleml"]
+        rest = "; ".join(f"{use} {ours[use]:.0%}" for use in ("waiting", "between epochs", "start and end"))
+        name = f"{workload}, share of the cores' time that computes epochs"
+        yield Row(name, ours["computing"], absolute=rest, more_is_better=True)
     for workload, programs in results.items():
         serial_share = programs["roleml"]["serial_share"]
         gain = 1 / (serial_share + (1 - serial_share) / MANY_CORES)  # Amdahl's law

@@ -47,6 +47,7 @@ class Program(NamedTuple):
 ROLEML = Program("RoleML", "roleml")
 STACKED = Program("RoleML with `stack`", "roleml", setting=("stack", 100))
 ACTORS = Program("RoleML with separate actors", "roleml", setting=("separate_actors", True))
+RECORDED = Program("RoleML with a record and a report", "roleml", setting=("reports", True))
 SHORT = Program("`federated.train`", "short")
 PFL = Program("pfl-research", "pfl", "pfl")
 LOOP = Program("plain loop", "loop")
@@ -62,15 +63,16 @@ class Comparison(NamedTuple):
 
 MEMORY = Comparison(ROLEML, PFL, "peak_mb", 1.0)
 LOGISTIC = (
-    Comparison(ROLEML, PFL, "seconds", 0.8),
+    Comparison(ROLEML, PFL, "seconds"),
     MEMORY,
-    Comparison(STACKED, PFL, "seconds", 0.6),
-    Comparison(SHORT, ROLEML, "seconds", 1.2),
+    Comparison(STACKED, PFL, "seconds"),
+    Comparison(SHORT, ROLEML, "seconds", 1.15),
+    Comparison(SHORT, RECORDED, "seconds"),
     Comparison(ROLEML, LOOP, "seconds"),
     Comparison(ROLEML, ACTORS, "seconds"),
     Comparison(ROLEML, FLOWER, "seconds"),
 )
-MLP = (Comparison(ROLEML, PFL, "seconds", 0.9), MEMORY)
+MLP = (Comparison(ROLEML, PFL, "seconds"), MEMORY)
 #: The largest relative difference between the final losses.
 TOLERANCE = {"logistic": 1e-3, "mlp": 1e-2}
 

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import torch
@@ -127,17 +127,41 @@ WORKLOADS = {
 }
 
 
+class Epoch(NamedTuple):
+    """The times of one client's training."""
+
+    began_s: float
+    ended_s: float
+    processor_s: float
+
+
+def shares_of_cores(epochs: list[Epoch], seconds: float) -> dict[str, float]:
+    """Divide the time that all cores had during a run of `seconds` into four shares."""
+    from roleml.simulation.actors.task_limit import cores
+
+    rounds_s = max(epoch.ended_s for epoch in epochs) - min(epoch.began_s for epoch in epochs)
+    in_epochs_s = sum(epoch.ended_s - epoch.began_s for epoch in epochs) / cores()
+    computing_s = sum(epoch.processor_s for epoch in epochs) / cores()
+    return {
+        "computing": computing_s / seconds,
+        "waiting": (in_epochs_s - computing_s) / seconds,
+        "between epochs": (rounds_s - in_epochs_s) / seconds,
+        "start and end": (seconds - rounds_s) / seconds,
+    }
+
+
 def simulate_in_roleml(work: Workload, module: Any, data: ClientData, **options: Any) -> dict[str, float]:
-    """Return the seconds of `federated.train`, and the share of its processor time outside of epochs."""
+    """Return the seconds of `federated.train`. Without workers, also return what they were spent on."""
     from roleml import federated
     from roleml.library.models.torch.train import default_xy_train
 
-    epochs_s = []
+    epochs = []
 
     def timed_epoch(*arguments: Any) -> dict[str, float]:
-        epoch_began_s = time.thread_time()
+        epoch_began_s = time.perf_counter()
+        thread_before_s = time.thread_time()
         metrics = default_xy_train(*arguments)
-        epochs_s.append(time.thread_time() - epoch_began_s)
+        epochs.append(Epoch(epoch_began_s, time.perf_counter(), time.thread_time() - thread_before_s))
         return metrics
 
     began_s = time.perf_counter()
@@ -161,8 +185,13 @@ def simulate_in_roleml(work: Workload, module: Any, data: ClientData, **options:
             quiet=True,
             **options,
         )
+    figures = {"seconds": time.perf_counter() - began_s}
+    if "workers" in options:  # their epochs are in other processes
+        return figures
     processor_s = time.process_time() - processor_before_s
-    return {"seconds": time.perf_counter() - began_s, "serial_share": 1 - sum(epochs_s) / processor_s}
+    figures["serial_share"] = 1 - sum(epoch.processor_s for epoch in epochs) / processor_s
+    epochs_of_clients = epochs[-COHORT * work.rounds :]  # a trial of the model may precede them
+    return figures | shares_of_cores(epochs_of_clients, figures["seconds"])
 
 
 def simulate_in_pfl(work: Workload, module: Any, data: ClientData) -> dict[str, float]:
