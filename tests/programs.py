@@ -17,9 +17,16 @@ from __future__ import annotations
 
 import os
 import random
+import sys
 import threading
 
 import roleml.essentials as rml
+
+
+def print_line(*words: object) -> None:
+    """Write a line at once. Unbuffered, `print` lets the log of another thread in between its words."""
+    sys.stdout.write(" ".join(map(str, words)) + "\\n")
+    sys.stdout.flush()
 
 
 class Echo(rml.Role):
@@ -32,14 +39,14 @@ class Asker(rml.Role, rml.Runnable):
     """A role that calls `echo` once."""
 
     def run(self) -> None:
-        print(self.call("echo", "echo", {"text": "asked and answered"}))
+        print_line(self.call("echo", "echo", {"text": "asked and answered"}))
 
 
 class Drawing(rml.Role, rml.Runnable):
     """A role that prints a random number and the seed."""
 
     def run(self) -> None:
-        print("drew", random.random(), "with seed", self.ctx.seed)
+        print_line("drew", random.random(), "with seed", self.ctx.seed)
 
 
 class Counting(rml.Role, rml.Runnable):
@@ -58,7 +65,7 @@ class Counting(rml.Role, rml.Runnable):
     def run(self) -> None:
         self.lives += 1
         self.save_checkpoint()
-        print("life", self.lives)
+        print_line("life", self.lives)
 
 
 class Failing(rml.Role, rml.Runnable):
@@ -75,7 +82,7 @@ class Stubborn(rml.Role, rml.Runnable):
     """A role that does not stop by itself."""
 
     def run(self) -> None:
-        print("pid", os.getpid(), flush=True)
+        print_line("pid", os.getpid())
         threading.Event().wait()
 
 
@@ -94,7 +101,7 @@ class Patient(rml.Role, rml.Runnable):
         self.asked = threading.Event()
 
     def run(self) -> None:
-        print("pid", os.getpid(), flush=True)
+        print_line("pid", os.getpid())
         self.asked.wait()
 
     def stop(self) -> None:
@@ -106,7 +113,7 @@ class Worker(rml.Role):
 
     @rml.Task(expand=True)
     def work(self, caller: rml.RoleInstanceID) -> None:
-        print("working for", caller, flush=True)
+        print_line("working for", caller)
         threading.Event().wait()
 
 
@@ -114,7 +121,7 @@ class Quitter(rml.Role, rml.Runnable):
     """A role that stops its own actor."""
 
     def run(self) -> None:
-        print("in", os.getcwd(), flush=True)
+        print_line("in", os.getcwd())
         self.base.stop()
 '''
 

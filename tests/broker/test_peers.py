@@ -44,7 +44,8 @@ class Member(PeerGroup, rml.Runnable):
                 done, total = self.state
                 value = {"x": np.full(1000, self.number)}
                 self.all_reduce(value, lambda mean: (done + 1, total + mean["x"].sum()))
-        print("result", *self.state, flush=True)
+        done, total = self.state
+        print(f"result {done} {total}\\n", end="", flush=True)  # at once, beside the log
 
     def tell(self, peers, channel, *args, **options):
         first_life = self.victim and not Path("died").exists()

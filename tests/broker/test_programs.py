@@ -20,7 +20,8 @@ BUILD = "actors = [build(config) for config in [*desks, server, laptop]]\n"
 STOP = "for actor in reversed(actors):\n    actor.stop()\n"
 SHOW = """
 import hashlib
-print("weights", hashlib.sha256(actors[-2].roles["averager"].model().weights.tobytes()).hexdigest())
+digest = hashlib.sha256(actors[-2].roles["averager"].model().weights.tobytes()).hexdigest()
+print(f"weights {digest}\\n", end="")  # at once, beside the log
 """
 
 # Replaces the part of a script after its configuration: it runs the requested actor until its input ends.
@@ -30,7 +31,7 @@ import sys
 (config,) = (config for config in [*desks, server, laptop] if config["name"] == sys.argv[1])
 with build(config) as actor:
     actor.start()
-    print("ready", flush=True)
+    print("ready\\n", end="", flush=True)  # at once, beside the log
     if actor.profile.name == "laptop":
         actor.roles["experimenter"].curve.result(timeout=200)
     else:
@@ -96,7 +97,7 @@ def in_a_process_each(source: str, folder: Path, broker: str) -> str:
 def rounds_and_weights(output: str) -> list[str]:
     """Return the lines that must be the same everywhere. Lines printed at the same time may run together."""
     rounds = re.findall(r"round +(\d+)  [█ ]{40}  (\d\.\d+)", output)
-    weights = re.findall(r"^weights (\w+)$", output, re.MULTILINE)
+    weights = re.findall(r"weights ([0-9a-f]{64})$", output, re.MULTILINE)
     return [f"{number}: {accuracy}" for number, accuracy in sorted(rounds, key=lambda r: int(r[0]))] + weights
 
 

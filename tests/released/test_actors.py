@@ -48,7 +48,8 @@ if __name__ == "__main__":
     actor.start()
     try:
         task = actor.call_task("coordinator", rml.RoleInstanceID("server", "coordinator"), "run", rml.Message({}, {}))
-        print("RESULT", json.dumps({**task.result(200), "package": rml.__file__}))
+        result = {**task.result(200), "package": rml.__file__}
+        pathlib.Path("result.json").write_text(json.dumps(result))  # the log could run into a printed line
     finally:
         actor.stop()
 """  # noqa: E501
@@ -89,7 +90,7 @@ def run(tmp_path: Path, broker_url: str, package_of):
                 client.line_with("(trainer) is READY")
             code, text = run_program(tmp_path, "mine", PYTHONPATH=package_of(server))
         assert code == 0, text
-        result = json.loads(text.partition("RESULT")[2].splitlines()[0])
+        result = json.loads((tmp_path / "result.json").read_text())
         assert result["package"].startswith(package_of(server))
         return result["accuracy"], result["seen"]
 

@@ -94,6 +94,6 @@ def test_released_and_current_peers_gossip_in_both_modes(tmp_path, broker_url, p
             code, text = run_program(tmp_path, "mine", PYTHONPATH=package_of(observer))
             assert code == 0, text
             assert "continues without" not in text
-            weight = json.loads(text.partition("RESULT")[2].splitlines()[0])["accuracy"]
+            weight = json.loads((tmp_path / "result.json").read_text())["accuracy"]
             # the peers move the weight by 1 and by 2 in each training
             assert weight == 6 * 1.5 if in_rounds else weight > 3

@@ -41,7 +41,8 @@ class TestSamples:
 
     def test_a_role_continues(self, samples: Path) -> None:
         arguments = ("roleml", "run", "actor.yaml", "--checkpoint", ".", "--resume")
-        with Program(samples / "checkpoint-counter", *arguments) as program:
+        # Only with a buffer does the sample's `print` write its line at once, beside the log.
+        with Program(samples / "checkpoint-counter", *arguments, PYTHONUNBUFFERED="") as program:
             assert program.line_with("count 3") == "count 3"
 
     @pytest.mark.usefixtures("warm_starts")

@@ -347,7 +347,7 @@ ASKER = """
 class Asker(rml.Role, rml.Runnable):
     def run(self):
         square, _ = self.call("worker", "square", payloads={"data": bytes(1000)})
-        print("the square is", square, flush=True)
+        print(f"the square is {square}", flush=True)
 """
 
 
