@@ -10,8 +10,10 @@ import itertools
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterable, Mapping
 from functools import wraps
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -22,6 +24,18 @@ from roleml.library.data.templates import XYDataset
 from roleml.library.trainers.epoch import EpochTrainer
 
 __all__ = ["Model", "Numbers", "Starter", "Trainer", "give_small_model"]
+
+
+def wait_for_other_trainers() -> None:
+    """Wait until `TRAINERS_TOGETHER` processes have begun to train, if this variable is set.
+
+    Without rounds, the others could finish a short run while one process is still joining it.
+    """
+    count = int(os.environ.get("TRAINERS_TOGETHER", "0"))
+    if count:
+        Path(f"{os.getpid()}.training").touch()
+        while len(list(Path().glob("*.training"))) < count:
+            time.sleep(0.01)
 
 
 class Numbers(XYDataset):
@@ -54,6 +68,7 @@ class Model:
         self.weights, self.velocity = state["weights"].copy(), state["velocity"].copy()
 
     def train(self, data: Iterable[Any], **_: Any) -> dict[str, float]:
+        wait_for_other_trainers()
         for x, y in data:
             self.velocity = 0.5 * self.velocity - 0.01 * (x @ self.weights - y) @ x / len(x)
             self.weights = self.weights + self.velocity

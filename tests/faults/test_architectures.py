@@ -121,12 +121,14 @@ def disturbed(
     """Return the weights and the result of a run whose actors kill themselves at these points."""
     folder, configs = experiment.path.parent, experiment.actor_configs()
     (lead,) = configs.pop("conductor")["relationships"]["coordinator"]
+    together = experiment.training_option("clients") if experiment.description.round_shape == "turns" else 0
     with contextlib.ExitStack() as stack, ThreadPoolExecutor() as watchers, stack:
 
         def start(name: str, point: str = "-") -> Program:
             words = ["run", f"{name}.yaml", "--broker", broker, "--ready-file", f"{name}.ready"]
             words += ["--checkpoint", "checkpoints", "--resume"] * restarts
-            return stack.enter_context(Program(folder, "tests.faults.resumable", "SIGKILL", point, *words))
+            command = ["tests.faults.resumable", "SIGKILL", point, *words]
+            return stack.enter_context(Program(folder, *command, TRAINERS_TOGETHER=str(together)))
 
         def watch(name: str) -> None:
             assert programs[name].end() == -9, programs[name].text

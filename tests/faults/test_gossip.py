@@ -38,7 +38,8 @@ def test_the_peers_learn_while_the_observer_is_dead_for_a_third_of_the_run(broke
         def start(name, point="-"):
             words = ["run", f"{name}.yaml", "--broker", broker_url, "--ready-file", f"{name}.ready"]
             words += ["--checkpoint", "checkpoints", "--resume"]
-            return stack.enter_context(Program(tmp_path, "tests.faults.resumable", "SIGKILL", point, *words))
+            command = ["tests.faults.resumable", "SIGKILL", point, *words]
+            return stack.enter_context(Program(tmp_path, *command, TRAINERS_TOGETHER="3"))
 
         observer = start("observer", f"{TELL}:3:after")
         programs = [start(peer.actor_name) for peer in peers]

@@ -21,6 +21,7 @@ from roleml.hub.site_rules.budget import Ledger
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.architectures import active_peer
 from roleml.library.updates.sender import Sender
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.compare.recorded_run import read_run
@@ -154,6 +155,7 @@ def test_all_devices_train(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opti
 def test_peers_on_sites_test_their_own_models_in_each_round(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
+    monkeypatch.setattr(active_peer, "PACE_S", 3600)  # on a busy machine, too, a peer waits to be counted
     write_tables(tmp_path)
     gossip = study(**architecture("gossip", mode=mode), lr=0.01)
     seen = Sites(tmp_path, monkeypatch, *NAMES[:3], keys=False).run(gossip, {})

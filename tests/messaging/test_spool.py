@@ -12,7 +12,6 @@ from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -119,10 +118,14 @@ def test_a_write_that_fails_within_a_chunk_loses_nothing() -> None:
     np.testing.assert_equal(Codec().decode(body), MODEL)
 
 
+def refuse_file(*_: Any, **__: Any) -> None:
+    raise OSError(errno.EROFS, "Read-only file system")
+
+
 @pytest.mark.parametrize(
     ("target", "replacement"),
     [
-        ("tempfile.TemporaryFile", Mock(side_effect=OSError(errno.EROFS, "Read-only file system"))),
+        ("tempfile.TemporaryFile", refuse_file),
         ("shutil.disk_usage", lambda _: SimpleNamespace(free=5_000_000)),
         ("roleml.shared.spool._is_in_memory", lambda _: True),
     ],

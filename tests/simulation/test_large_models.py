@@ -92,6 +92,7 @@ def test_weights_on_disk_keep_their_values_and_allow_forks() -> None:
     module = layers(36)
     x = torch.rand(2, 1000)
     expected = module(x).detach()
+    gc.collect()  # a new file could take the descriptor of one that is closed later
     earlier = forking._open_descriptors().items()
     with weights_on_disk(module):
         assert torch.equal(module(x), expected)

@@ -172,8 +172,11 @@ def test_gossip_takes_the_median_of_each_neighbourhood():
 
 
 def test_gossip_without_rounds_passes_one_model_in_each_turn_and_keeps_the_models_together():
-    pushed, alone = train("gossip", 10, graph="complete", mode="push"), train("local", 10)
-    assert 10 * 6 <= total_bytes(pushed)[-1] < 11 * 6  # the other peers may have ended a further turn
+    seconds = (101, 113, 127, 139, 151, 163)  # no two turns end at the same time
+    devices = {f"client{i + 1}": {"seconds": {"train2": seconds[i]}} for i in ALL}
+    pushed = train("gossip", 10, {"clock": "virtual", "devices": devices}, graph="complete", mode="push")
+    alone = train("local", 10)
+    assert total_bytes(pushed) == list(range(6, 61, 6))
     assert pushed.result["distance"] < 0.8 * alone.result["distance"]
 
 

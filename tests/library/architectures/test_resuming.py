@@ -9,6 +9,7 @@ import torch
 
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
+from roleml.library.architectures import active_peer
 from roleml.library.rounds.coordinating import BaseCoordinator
 from tests.library.architectures.softmax import DATA
 
@@ -64,6 +65,7 @@ def test_an_interrupted_run_and_a_longer_one_end_with_the_same_weights(name, mon
 )
 def test_a_run_without_rounds_continues_where_it_was(name, architecture, possible_rounds, monkeypatch):
     """Peers may be a whole round ahead of their observer. test_peers.py has both cases with exact times."""
+    monkeypatch.setattr(active_peer, "PACE_S", 3600)  # on a busy machine, too, a peer waits to be counted
     end_after_round(3, monkeypatch)
     with pytest.raises(HandlerError, match="the power is off"):
         train(name, 4, architecture, checkpoint="saved")

@@ -18,6 +18,7 @@ from roleml.library.models.torch import copy_on_write
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.copy_on_write import shares_pages, unmap_shared_pages
 from roleml.library.models.torch.wrapped import ModuleModel
+from roleml.shared.allocator import return_freed_memory
 
 
 @pytest.fixture(autouse=True)
@@ -30,6 +31,7 @@ def network(width: int = 50) -> Any:
 
 
 def resident_bytes() -> int:
+    return_freed_memory()
     status = Path("/proc/self/status").read_text()
     return 1024 * sum(map(int, re.findall(r"Rss(?:Anon|Shmem):\s+(\d+)", status)))
 
