@@ -15,8 +15,10 @@ def loss(seed):
     wide = torch.nn.Sequential(torch.nn.Linear(64, 4096), torch.nn.ReLU(), torch.nn.Linear(4096, 10))
     return federated.train(wide, "digits", clients=2, rounds=1, seed=seed, quiet=True).result["test_loss"]
 
-torch.set_num_threads(2)
+torch.set_num_threads(1)  # as in a fork: on some processors, two threads round differently
 here = loss(1)
+torch.set_num_threads(2)
+loss(1)
 torch.ones(10**6).sum()  # OpenMP now has threads
 with multiprocessing.get_context("fork").Pool(2) as pool:
     same, other = pool.map_async(loss, [1, 2]).get(200)
