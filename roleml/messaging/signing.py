@@ -101,7 +101,7 @@ class Seals:
 
     def sealed(self, envelopes: list[Envelope], body: Body) -> list[Envelope]:
         """Return the envelopes of a body, each with its signature."""
-        digest = _digest(body)
+        digest = body.digest()
         return [self._sealed(envelope, digest) for envelope in envelopes]
 
     def opener(self, codec: Codec, envelope: Envelope, body: Body) -> Callable[[], Any]:
@@ -124,7 +124,7 @@ class Seals:
             raise DecodeError("a signature cannot be read; install the same version of RoleML for all actors")
         _, signed_ms, number, mac = parts
         if not hmac.compare_digest(
-            self._mac(envelope, signed_ms, number, _digest(body)), mac.encode(errors="surrogatepass")
+            self._mac(envelope, signed_ms, number, body.digest()), mac.encode(errors="surrogatepass")
         ):
             raise DecodeError(
                 f"a pickled object from {envelope.source[0]} is signed with another key, or was changed on "
@@ -235,10 +235,3 @@ class _Numbers:
                 self._known.discard(forgotten)
                 self._forgotten_until_s = max(self._forgotten_until_s, forgotten_s)
             return True
-
-
-def _digest(body: Body) -> bytes:
-    digest = hashlib.sha256()
-    for part in body.parts():
-        digest.update(part)
-    return digest.digest()

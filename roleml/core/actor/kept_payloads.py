@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass
 
 from roleml.core.context import RoleInstanceID
@@ -35,10 +34,7 @@ class PayloadReference:
 
     @staticmethod
     def of(name: str, encoded: Body) -> PayloadReference:
-        digest = hashlib.sha256()
-        for part in encoded.parts():
-            digest.update(part)
-        return PayloadReference(name, digest.hexdigest())
+        return PayloadReference(name, encoded.digest().hex())
 
 
 def encode_payload(message: Message, name: str) -> Body | None:

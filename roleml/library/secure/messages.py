@@ -121,10 +121,7 @@ def digest(*values: Any) -> bytes:
 
 def request_digest(request: Any) -> bytes:
     """Return the SHA-256 of values that came in a message, such as a model and options."""
-    checksum = hashlib.sha256()
-    for part in Codec().encode(request).parts():
-        checksum.update(part)
-    return checksum.digest()
+    return Codec().encode(request).digest()
 
 
 def least_threshold(clients: int) -> int:

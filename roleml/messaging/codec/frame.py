@@ -7,6 +7,7 @@ frame:  magic  version  buffer count  header size  buffer size * count  header  
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import mmap
 import struct
 from collections.abc import Iterator
@@ -75,6 +76,13 @@ class Body:
         yield prefix + struct.pack(f"<{len(sizes)}Q", *sizes)
         yield self.header
         yield from self.buffers
+
+    def digest(self) -> bytes:
+        """Return the SHA-256 of the frame, without copying buffers."""
+        checksum = hashlib.sha256()
+        for part in self.parts():
+            checksum.update(part)
+        return checksum.digest()
 
     def to_frame(self) -> bytes:
         """Return the frame in one piece. This copies everything once."""
