@@ -52,7 +52,7 @@ class CompatiblePeer(ActivePeer):
                 self.logger.info("%s has not taken the model: %s", peer, error)
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        added = {"received": (-1, {}), "age": 0, "details": {}, "totals": NO_TURNS}
+        added = {"age": 0, "details": {}, "totals": NO_TURNS}
         super().load_state_dict({**added, **state_dict})
 
 

@@ -1,15 +1,14 @@
 """The peer that subclasses of `gossip.Peer` were written for.
 
 They may use any other name, such as `turn`, `age` or `merge`, and override any method. So this class and
-`GraphPeer` must gain no public name. An observer treats such a subclass like a peer of an earlier release.
+its bases must gain no public name. An observer treats such a subclass like a peer of an earlier release.
 """
 
 from __future__ import annotations
 
 import math
 import random
-import threading
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any
 
@@ -18,23 +17,15 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import Service, Task
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
-from roleml.library.architectures.peer import GraphPeer
-from roleml.library.architectures.round_peer import RoundPeer
+from roleml.library.architectures.round_peer import OfferingPeer
 from roleml.library.rounds.participation import answers_needed
 
 
-class ReleasedPeer(GraphPeer):
+class ReleasedPeer(OfferingPeer):
     """A peer whose observer starts each round or turn, and gets the model after it."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        #: the number of the last round of training, and its model as the neighbours get it
-        self.offer: tuple[int, Any] = (-1, None)
-        #: the last round in which this peer has averaged, and the bytes that it has received for that
-        self.mixed = (-1, 0)
-        self._mixing = threading.Lock()
-        #: a round, and the neighbours' offers for it that have arrived while this peer waits for others
-        self._received: tuple[int, dict[RoleInstanceID, Any]] = (-1, {})
         #: without rounds: each neighbour's latest model, and this peer's last push to each neighbour
         self.inbox: dict[RoleInstanceID, Any] = {}
         self._pushes: dict[RoleInstanceID, TaskInvocation] = {}
@@ -49,19 +40,6 @@ class ReleasedPeer(GraphPeer):
         self.offer = (number, self._packed_params())
         self.mixed = (-1, 0)
         return answer
-
-    @Service(expand=True)
-    def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
-        """Return this peer's trained model of round `number` and its degree, or None if it has none."""
-        offered, update = self.offer
-        if offered == number:
-            return {"update": update, "degree": len(self.neighbours())}
-        return None
-
-    @Task(expand=True)
-    def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
-        """Answer like the service `get-offer`, as a task, which its caller can give up at a deadline."""
-        return self.get_offer(caller, number)
 
     @Task(expand=True, checkpoint=True)
     def mix(
@@ -90,8 +68,6 @@ class ReleasedPeer(GraphPeer):
                         self._merge(number, updates, weights, 1 - math.fsum(weights.values()))
                     self.mixed = number, cost.nbytes
         return {"model": self.params, "nbytes": self.mixed[1]}
-
-    _fetch_offers: Callable[..., dict[RoleInstanceID, Any] | None] = RoundPeer._fetch_offers
 
     # without rounds
 
@@ -153,18 +129,3 @@ class ReleasedPeer(GraphPeer):
             except ValueError as error:
                 self.logger.warning("round %d continues without %s: %s", number + 1, peer, error)
         self.params = self.merging.average(self.params, models, {**weights, self.id: own_weight}, number)
-
-    def _forget_run(self) -> None:
-        super()._forget_run()
-        self.offer = (-1, None)
-        self.mixed = (-1, 0)
-        self._received = (-1, {})
-
-    def state_dict(self) -> dict[str, Any]:
-        return {**super().state_dict(), "offer": self.offer, "mixed": self.mixed, "received": self._received}
-
-    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
-        super().load_state_dict(state_dict)
-        self.offer = state_dict["offer"]
-        self.mixed = state_dict["mixed"]
-        self._received = state_dict.get("received", (-1, {}))

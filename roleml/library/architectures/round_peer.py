@@ -13,7 +13,7 @@ from roleml.core.role.exceptions import CallerError, ChannelNotFoundError
 from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.library.architectures.graphs import neighbours_in
 from roleml.library.architectures.neighbourhoods import NeighbourQuorum
-from roleml.library.architectures.peer import BasePeer, PeerModels
+from roleml.library.architectures.peer import BasePeer, GraphPeer, PeerModels
 from roleml.library.architectures.peer_observer import PeerObserver, trainer_of
 from roleml.library.compat import declared
 from roleml.library.models.disk_copies import copy_to_disk
@@ -25,7 +25,77 @@ from roleml.shared.accounting.scopes import measuring
 from roleml.shared.errors import option_error
 
 
-class RoundPeer(BasePeer):
+class OfferingPeer(GraphPeer):
+    """A peer that offers its trained model in each round, and fetches the offers of its neighbours.
+
+    `ReleasedPeer` inherits from this class, so it must gain no public name.
+    """
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        #: the number of the last round of training, and its model as the neighbours get it
+        self.offer: tuple[int, Any] = (-1, None)
+        #: the last round in which this peer has merged, and the bytes that it has received for that
+        self.mixed = (-1, 0)
+        self._mixing = threading.Lock()
+        #: a round, and the neighbours' offers for it that have arrived while this peer waits for others
+        self._received: tuple[int, dict[RoleInstanceID, Any]] = (-1, {})
+
+    @Service(expand=True)
+    def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
+        """Return this peer's trained model of round `number` and its degree, or None if it has none."""
+        offered, update = self.offer
+        if offered == number:
+            return {"update": update, "degree": len(self.neighbours())}
+        return None
+
+    @Task(expand=True)
+    def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
+        """Answer like the service `get-offer`, as a task, which its caller can give up at a deadline."""
+        return self.get_offer(caller, number)
+
+    def _fetch_offers(
+        self, number: int, neighbours: list[RoleInstanceID], waits: bool, deadline_s: float | None
+    ) -> dict[RoleInstanceID, Any] | None:
+        """Return the neighbours' offers for a round, or None if it `waits` for one that is unreachable."""
+        if deadline_s is not None:
+            messages = dict.fromkeys(neighbours, Message({"number": number}, {}))
+            answers = self.pool.ask("send-offer", messages, timeout_s=deadline_s, waits=waits)
+            return {answer.client: answer.value for answer in answers if answer.value is not None}
+        # Offers outlast an attempt and a restart, since all neighbours may never be online at the same time.
+        received_in, received = self._received
+        if received_in == number:
+            offers = dict(received)
+        else:
+            offers = {}
+        missing = [peer for peer in neighbours if peer not in offers]
+        replies = self.call_group(
+            missing, "get-offer", {"number": number}, on_error=ErrorHandlingStrategy.KEEP
+        )
+        offers |= {peer: reply for peer, reply in replies if isinstance(reply, Mapping)}
+        if waits and any(_is_unreachable(reply) for _, reply in replies):
+            self._received = (number, offers)
+            return None
+        self._received = (-1, {})
+        return offers
+
+    def _forget_run(self) -> None:
+        super()._forget_run()
+        self.offer = (-1, None)
+        self.mixed = (-1, 0)
+        self._received = (-1, {})
+
+    def state_dict(self) -> dict[str, Any]:
+        return {**super().state_dict(), "offer": self.offer, "mixed": self.mixed, "received": self._received}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        super().load_state_dict(state_dict)
+        self.offer = state_dict["offer"]
+        self.mixed = state_dict["mixed"]
+        self._received = state_dict.get("received", (-1, {}))
+
+
+class RoundPeer(BasePeer, OfferingPeer):
     """A peer that trains in each round, gives its model to its `receivers`, and calls `merge`.
 
     This class applies the run's compression, merger, quorum, deadline and checkpoints.
@@ -39,14 +109,7 @@ class RoundPeer(BasePeer):
         super().__init__(*args, **options)
         self.degree = 0
         """During `merge`, the number of neighbours that have trained in this round."""
-        #: the number of the last round of training, and its model as the neighbours get it
-        self.offer: tuple[int, Any] = (-1, None)
         self._offered_details: dict[str, Any] = {}
-        #: the last round in which this peer has merged, and the bytes that it has received for that
-        self.mixed = (-1, 0)
-        self._mixing = threading.Lock()
-        #: a round, and the neighbours' offers for it that have arrived while this peer waits for others
-        self._received: tuple[int, dict[RoleInstanceID, Any]] = (-1, {})
 
     def receivers(self) -> Collection[RoleInstanceID]:
         """Return the neighbours that get the model which this peer has just trained; by default all."""
@@ -80,15 +143,8 @@ class RoundPeer(BasePeer):
     @Service(expand=True)
     def get_offer(self, _: RoleInstanceID, number: int) -> dict[str, Any] | None:
         """Give a neighbour this peer's trained model of round `number`, or None if it has none."""
-        offered, update = self.offer
-        if offered == number:
-            return {**self._offered_details, "update": update, "degree": len(self.neighbours())}
-        return None
-
-    @Task(expand=True)
-    def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
-        """Answer like the service `get-offer`, as a task, which its caller can give up at a deadline."""
-        return self.get_offer(caller, number)
+        offer = super().get_offer(_, number)
+        return offer and {**self._offered_details, **offer}
 
     @Task(expand=True, checkpoint=True)
     def mix(
@@ -133,47 +189,12 @@ class RoundPeer(BasePeer):
             }
         )
 
-    def _fetch_offers(
-        self, number: int, neighbours: list[RoleInstanceID], waits: bool, deadline_s: float | None
-    ) -> dict[RoleInstanceID, Any] | None:
-        """Return the neighbours' offers for a round, or None if it `waits` for one that is unreachable."""
-        if deadline_s is not None:
-            messages = dict.fromkeys(neighbours, Message({"number": number}, {}))
-            answers = self.pool.ask("send-offer", messages, timeout_s=deadline_s, waits=waits)
-            return {answer.client: answer.value for answer in answers if answer.value is not None}
-        # Offers outlast an attempt and a restart, since all neighbours may never be online at the same time.
-        received_in, received = self._received
-        if received_in == number:
-            offers = dict(received)
-        else:
-            offers = {}
-        missing = [peer for peer in neighbours if peer not in offers]
-        replies = self.call_group(
-            missing, "get-offer", {"number": number}, on_error=ErrorHandlingStrategy.KEEP
-        )
-        offers |= {peer: reply for peer, reply in replies if isinstance(reply, Mapping)}
-        if waits and any(_is_unreachable(reply) for _, reply in replies):
-            self._received = (number, offers)
-            return None
-        self._received = (-1, {})
-        return offers
-
-    def _forget_run(self) -> None:
-        super()._forget_run()
-        self.offer = (-1, None)
-        self.mixed = (-1, 0)
-        self._received = (-1, {})
-
     def state_dict(self) -> dict[str, Any]:
-        own = {"offer": self.offer, "details": self._offered_details, "mixed": self.mixed}
-        return {**super().state_dict(), **own, "received": self._received}
+        return {**super().state_dict(), "details": self._offered_details}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         super().load_state_dict(state_dict)
-        self.offer = state_dict["offer"]
         self._offered_details = state_dict["details"]
-        self.mixed = state_dict["mixed"]
-        self._received = state_dict["received"]
 
 
 class RoundObserver(PeerObserver):
