@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import os
 import re
+import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -91,6 +92,20 @@ def test_a_copy_has_the_values_and_ties_of_its_time(dtype: torch.dtype) -> None:
     assert torch.equal(later[0].weight, module[0].weight)
     later[0].weight[0, 1] = 5
     assert later.transposed[1, 0] == 5
+
+
+def test_a_change_at_the_end_of_a_large_weight_is_found_without_a_temporary_copy() -> None:
+    module = network(3000)
+    earlier = copy_module(module)
+    module[0].weight.data[-1, -1] = 7
+    tracemalloc.start()
+    try:
+        later = copy_module(module)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert later[0].weight[-1, -1] == 7 != earlier[0].weight[-1, -1]
+    assert peak_bytes < module[0].weight.nbytes / 2
 
 
 def test_a_system_without_files_in_memory_gets_plain_copies(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,6 +24,8 @@ from roleml.library.models.torch.aliases import address_of
 
 #: Frozen weights are shared if they have at least this size together.
 LEAST_SHARED_BYTES = 16_000_000
+#: The bytes that are compared at a time. NumPy needs a temporary array of the same size.
+_COMPARED_BYTES = 1 << 20
 
 _PAGE_TABLE = "/proc/self/pagemap"
 # the bits of its entries: see proc_pid_pagemap(5)
@@ -70,8 +72,10 @@ class _WeightsFile:
         if self._sizes != list(map(len, arrays)):
             return False
         for stored, array in zip(self.map_arrays(), arrays, strict=True):
-            if not np.array_equal(stored, array):
-                return False
+            for start in range(0, len(array), _COMPARED_BYTES):
+                block = slice(start, start + _COMPARED_BYTES)
+                if not np.array_equal(stored[block], array[block]):
+                    return False
             _discard_pages(stored)
         return True
 
