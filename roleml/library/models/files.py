@@ -11,7 +11,7 @@ import numpy as np
 
 from roleml.library.models.arrays import as_array, as_like, is_numeric, named
 from roleml.library.models.frozen import first_frozen_values
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read
 from roleml.shared.importing import as_definition
 from roleml.shared.named import with_objects
 
@@ -47,7 +47,7 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
         saved = load_file(file)
     if hasattr(model, "upgraded_params"):  # an earlier version of the model may have had other parameters
         saved = model.upgraded_params(saved)
-    params = views_of(model) or model.get_params()
+    params = params_to_read(model)
     if isinstance(params, Mapping | list | tuple):
         expected = named(params)
     else:

@@ -25,9 +25,9 @@ class Footprint(NamedTuple):
     @staticmethod
     def of(model: Any, round_shape: str = "star") -> Footprint:
         """Measure a model, which need not have been trained, for an architecture with this `RoundShape`."""
-        from roleml.library.models.parameters import size_of, views_of  # needs NumPy
+        from roleml.library.models.parameters import params_to_read, size_of  # needs NumPy
 
-        params_bytes = size_of(views_of(model) or model.get_params())
+        params_bytes = size_of(params_to_read(model))
         optimizer_bytes = 0
         if is_instance_by_name(model, "roleml.library.models.torch.base", "SimpleTorchModel"):
             for group in getattr(getattr(model, "optimizer", None), "param_groups", ()):

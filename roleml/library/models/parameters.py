@@ -150,6 +150,11 @@ def views_of(model: Any) -> dict[str, Any] | None:
     return {name: tensor.detach() for name, tensor in params.items()}
 
 
+def params_to_read(model: Any) -> Any:
+    """Return a model's parameters, without a copy if it allows that. They may change with the model."""
+    return views_of(model) or model.get_params()
+
+
 def _type_name(value: Any) -> str:
     """Return the name of a value's class, such as "list"."""
     return type(value).__name__

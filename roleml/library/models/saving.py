@@ -11,7 +11,7 @@ from typing import IO, Any
 import torch
 from safetensors.torch import save
 
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read
 from roleml.messaging.codec.torch import memory_of
 
 logger = logging.getLogger("roleml.models")
@@ -26,7 +26,7 @@ def write_safetensors(model: Any, file: IO[bytes]) -> None:
     The format is for dense tensors. Anything else, such as the extra state of a module, is left out with a
     warning. In a configuration, this is `serializer: safetensors`.
     """
-    params = views_of(model) or model.get_params()
+    params = params_to_read(model)
     stored = {name: value for name, value in params.items() if _can_be_stored(value)}
     omitted = params.keys() - stored.keys()
     if omitted:

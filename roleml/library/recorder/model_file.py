@@ -8,14 +8,14 @@ from typing import IO, Any
 import numpy as np
 
 from roleml.library.models.arrays import as_array, is_numeric, named
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read
 
 logger = logging.getLogger("roleml.recorder")
 
 
 def write_npz(model: Any, file: IO[bytes]) -> None:
     """Write the arrays and tensors of `get_params` for `numpy.load`. A warning says if the model has more."""
-    params = (views_of(model) or model.get_params()) if hasattr(model, "get_params") else None
+    params = params_to_read(model) if hasattr(model, "get_params") else None
     entries = named(params) or {"params": params}
     if isinstance(params, dict) and not params:  # such as those of a script that has failed to start
         entries = {}

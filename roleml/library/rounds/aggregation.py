@@ -12,7 +12,7 @@ from roleml.library.mergers.robust import MultiKrum, RobustMerger, models_needed
 from roleml.library.mergers.server import ServerOptimizer, make_optimizer
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.frozen import changed_frozen_error
-from roleml.library.models.parameters import validate_update, views_of
+from roleml.library.models.parameters import params_to_read, validate_update
 from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
 from roleml.library.rounds.masked_sum import MaskedSum
@@ -157,7 +157,7 @@ class Aggregation(ServerStep):
             if model is not self._described:
                 self.describe(model)
             self._described = model
-            model = views_of(model) or model.get_params()
+            model = params_to_read(model)
         if cohort is None:
             if self.updates.needs_rounds:
                 raise ValueError(

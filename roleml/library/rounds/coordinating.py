@@ -22,7 +22,7 @@ from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
 from roleml.library.models.disk_copies import copy_to_disk
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read
 from roleml.library.recorder.entries import WORST_CLIENTS, untested_values
 from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
@@ -517,7 +517,7 @@ class BaseCoordinator(Role):
     def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
         """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
-            params = progress.best and copy_to_disk(views_of(self.model()) or self.model().get_params())
+            params = progress.best and copy_to_disk(params_to_read(self.model()))
             self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
         result = progress.result
         if progress.best is not None:

@@ -17,7 +17,7 @@ from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
 from roleml.library.models.arrays import as_array, is_numeric, leaves
 from roleml.library.models.files import load_params
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read, views_of
 
 logger = logging.getLogger("roleml.actor")
 
@@ -151,7 +151,7 @@ class StoredWeights:
     def _current_checksum(self) -> int:
         """Return the checksum of the weights that the model has now."""
         model = self._element()
-        return _checksum(views_of(model) or model.get_params())
+        return _checksum(params_to_read(model))
 
     def _saved_model(self) -> Path | None:
         """Return the file of weights that the role has written when it last ended, if there is one."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from roleml.library.models.arrays import as_array, is_float, named
 from roleml.library.models.entries import digest_of
-from roleml.library.models.parameters import views_of
+from roleml.library.models.parameters import params_to_read
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_step import ServerStep
 from roleml.library.updates.step import Stage
@@ -82,5 +82,5 @@ def _partner_of(name: str) -> str | None:
 
 def _entries_of(model: Any) -> Mapping[str, Any]:
     """Return a model's parameters by name, without copying them if possible."""
-    params = views_of(model) or model.get_params()
+    params = params_to_read(model)
     return named(params) or {"params": params}
