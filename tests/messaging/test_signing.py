@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from roleml.core.actor.actor import Actor
 from roleml.core.context import ActorProfile, Context
-from roleml.messaging import signing
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
@@ -132,7 +131,7 @@ def test_a_signature_is_not_valid_for_another_body() -> None:
 @given(st.lists(st.binary(max_size=8), max_size=3), st.lists(st.binary(max_size=8), max_size=3))
 def test_the_digest_depends_on_the_division_into_parts(one: list[bytes], other: list[bytes]) -> None:
     first, second = (Body(b"h", tuple(map(memoryview, parts))) for parts in (one, other))
-    assert (signing._digest(first) == signing._digest(second)) == (one == other)
+    assert (first.digest() == second.digest()) == (one == other)
 
 
 def test_a_replayed_pickle_is_not_loaded() -> None:
