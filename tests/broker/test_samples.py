@@ -12,11 +12,11 @@ from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import DEADLINE_S, Actors, Probe, at, wait_until
 from tests.broker.node import Node
-from tests.released.samples import SAMPLES, needs_samples
+from tests.released.samples import SAMPLES_WITH_SECRETS, needs_samples_with_secrets
 
-pytestmark = [pytest.mark.broker, needs_samples]
+pytestmark = [pytest.mark.broker, needs_samples_with_secrets]
 
-FOLDER = SAMPLES / "f6580d3/broker"
+FOLDER = SAMPLES_WITH_SECRETS / "f6580d3/broker"
 
 
 class Worker(rml.Role):

@@ -1,4 +1,4 @@
-"""The place of the data that released versions have stored."""
+"""The places of the data that released versions have stored. `stored/README.md` describes them."""
 
 from __future__ import annotations
 
@@ -6,5 +6,9 @@ from pathlib import Path
 
 import pytest
 
-SAMPLES = Path(__file__).resolve().parents[3] / "shared/samples"
-needs_samples = pytest.mark.skipif(not SAMPLES.is_dir(), reason="the samples are not on this machine")
+SAMPLES = Path(__file__).resolve().parent / "stored/samples"
+#: Hubs, sites and brokers have stored keys and passwords, so their samples lie outside of the repository.
+SAMPLES_WITH_SECRETS = Path(__file__).resolve().parents[3] / "shared/samples"
+needs_samples_with_secrets = pytest.mark.skipif(
+    not SAMPLES_WITH_SECRETS.is_dir(), reason="the samples with keys and passwords are not on this machine"
+)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.samples import SAMPLES, needs_samples
+from tests.released.samples import SAMPLES, SAMPLES_WITH_SECRETS
 
 #: This program prints the report and the comparison of each run below its folder, and a comparison of all.
 SHOW = """
@@ -51,11 +51,12 @@ def numbers_shown(package: str, folder: Path) -> dict[str, list[str]]:
     }
 
 
-@needs_samples
 @pytest.mark.slow
 def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: Path) -> None:
+    # The samples with secrets also have the runs of hubs.
+    samples = SAMPLES_WITH_SECRETS if SAMPLES_WITH_SECRETS.is_dir() else SAMPLES
     for release in RELEASES:
-        shutil.copytree(SAMPLES / release, tmp_path / release, copy_function=shutil.copyfile)
+        shutil.copytree(samples / release, tmp_path / release, copy_function=shutil.copyfile)
     for folder, _, _ in os.walk(tmp_path):
         Path(folder).chmod(0o755)
     before = numbers_shown(package_of("8cd27e4"), tmp_path)

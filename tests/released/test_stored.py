@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,7 +14,7 @@ import pytest
 
 from tests.programs import ROOT, Program, run_program
 from tests.released.federation import ALL_STATES, run
-from tests.released.samples import SAMPLES, needs_samples
+from tests.released.samples import SAMPLES, SAMPLES_WITH_SECRETS, needs_samples_with_secrets
 
 STORED = Path(__file__).parent / "stored"
 
@@ -27,17 +28,14 @@ def test_an_interrupted_federation_continues_to_the_same_result(
     assert result == pytest.approx(json.loads((STORED / version / "result.json").read_text()))
 
 
-@needs_samples
+@pytest.mark.usefixtures("warm_starts")
 class TestSamples:
-    """The samples of the released versions, with the results that their README files name."""
+    """The samples of the first two releases, with the results that these releases gave."""
 
     @pytest.fixture(params=["33384f8", "f6580d3"])
     def samples(self, request: pytest.FixtureRequest, tmp_path: Path) -> Path:
         """Return a copy of the samples of a version, since a resumed run replaces its checkpoints."""
-        shutil.copytree(SAMPLES / request.param, tmp_path / request.param, copy_function=shutil.copyfile)
-        for folder in (tmp_path / request.param, *(tmp_path / request.param).rglob("*/")):
-            folder.chmod(0o755)
-        return tmp_path / request.param
+        return shutil.copytree(SAMPLES / request.param, tmp_path / request.param)
 
     def test_a_role_continues(self, samples: Path) -> None:
         arguments = ("roleml", "run", "actor.yaml", "--checkpoint", ".", "--resume")
@@ -45,7 +43,6 @@ class TestSamples:
         with Program(samples / "checkpoint-counter", *arguments, PYTHONUNBUFFERED="") as program:
             assert program.line_with("count 3") == "count 3"
 
-    @pytest.mark.usefixtures("warm_starts")
     def test_a_federation_continues(self, samples: Path) -> None:
         if samples.name == "33384f8":
             config, saved = ROOT / "examples/fedavg/config.yaml", "killed-in-round"
@@ -79,36 +76,50 @@ class TestSamples:
 #: The samples that the program `open.py` of each release checks. Those of one row share a process.
 OPENED = [
     ("5c1518a", "table images trees statistics listing"),
-    ("5c1518a", "scaffold private sweep keys"),
-    ("5c1518a", "hub"),
+    ("5c1518a", "scaffold private sweep"),
     ("a1609ed", "groups regression hierarchy gossip local pooled"),
     ("a1609ed", "async virtual"),
-    ("a1609ed", "table peers private listing sweep records"),
-    ("a1609ed", "hub"),
+    ("a1609ed", "table peers private listing sweep"),
     ("8cd27e4", "schedules cohorts quorum deadline own reader"),
     ("8cd27e4", "decisions lightning keras predictors"),
-    ("8cd27e4", "account evaluation listing records"),
-    ("8cd27e4", "hub"),
+    ("8cd27e4", "account evaluation listing"),
 ]
+OPENED_WITH_SECRETS = [("5c1518a", "keys hub"), ("a1609ed", "records hub"), ("8cd27e4", "records hub")]
 
 
-@needs_samples
 @pytest.mark.slow
 @pytest.mark.extra
 @pytest.mark.usefixtures("warm_starts")
-@pytest.mark.parametrize(
-    ("version", "names"),
-    [pytest.param(*row, marks=[pytest.mark.broker] if "hub" in row else []) for row in OPENED],
-)
-def test_the_samples_of_a_release_give_their_values(version: str, names: str) -> None:
+@pytest.mark.parametrize(("version", "names"), OPENED)
+def test_the_runs_and_checkpoints_of_a_release_give_their_values(version: str, names: str) -> None:
+    check_samples(SAMPLES / version, names)
+
+
+@needs_samples_with_secrets
+@pytest.mark.broker
+@pytest.mark.extra
+@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.parametrize(("version", "names"), OPENED_WITH_SECRETS)
+def test_the_hub_and_the_sites_of_a_release_give_their_values(version: str, names: str) -> None:
+    check_samples(SAMPLES_WITH_SECRETS / version, names)
+
+
+def check_samples(folder: Path, names: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
-    command = [sys.executable, SAMPLES / version / "open.py", *names.split()]
+    command = [sys.executable, folder / "open.py", *names.split()]
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.stdout.splitlines() == [f"{name}: right" for name in names.split()], done.stderr
 
 
-@needs_samples
 @pytest.mark.parametrize("version", sorted({version for version, _ in OPENED}))
 def test_no_sample_of_a_release_is_left_out(version: str) -> None:
-    opened = {name for each, names in OPENED if each == version for name in names.split()}
+    opened = {
+        name for each, names in OPENED + OPENED_WITH_SECRETS if each == version for name in names.split()
+    }
     assert opened == set(json.loads((SAMPLES / version / "expected.json").read_text()))
+
+
+def test_the_samples_in_the_repository_have_no_keys_or_passwords() -> None:
+    for file in filter(Path.is_file, SAMPLES.rglob("*")):
+        assert file.suffix not in (".key", ".invitation"), file
+        assert not re.search(rb"PRIVATE KEY|password_hash|amqps?://\w+:[^@\s]+@", file.read_bytes()), file

@@ -14,7 +14,7 @@ from roleml.runs.run import Run
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, run
 from roleml.simulation.sweep.plan import planned
-from tests.released.samples import SAMPLES, needs_samples
+from tests.released.samples import SAMPLES
 from tests.runs.application import DIGITS, TOY, simulate
 
 pytestmark = pytest.mark.usefixtures("project")
@@ -82,11 +82,9 @@ def test_a_resumed_run_gets_back_its_folder_and_its_random_seed() -> None:
     assert losses(simulate("runs/1/config")) == losses(again)
 
 
-@needs_samples
 def test_checkpoints_of_an_earlier_version_continue() -> None:
     sample = SAMPLES / "f6580d3/fedavg"
     shutil.copytree(sample / "saved", "saved")
-    Path("saved").chmod(0o700)
     own = simulate(str(sample / "config"), *RESUME, "-c", "call coordinator run num_rounds=5")
     assert own.result["accuracy"] == 0.7611111111111111
     assert runs.compare(sample / "runs/1").rows()[0]["accuracy"] == pytest.approx(0.5667, abs=1e-4)
