@@ -1,8 +1,8 @@
-"""A model with a single weight, whose best value each client knows."""
+"""A model with a single weight, and two clients that want different values for it."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -13,19 +13,37 @@ from roleml.library.data.templates import XYDataset
 from roleml.library.models.torch.classification import SimpleTorchXYModel
 
 
+class Client(NamedTuple):
+    """All samples of a client have the same input and label. An epoch has `steps` batches."""
+
+    samples: int
+    steps: int
+    input: float
+    label: float
+
+
+#: They differ in every respect, since some algorithms would otherwise give the same result.
+CLIENTS = [
+    Client(samples=300, steps=2, input=1.0, label=0.0),
+    Client(samples=100, steps=5, input=1.5, label=1.0),
+]
+FIRST_WEIGHT = 2.0
+LR = 0.1
+
+
 class Weight(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.weight = nn.Parameter(torch.tensor(2.0))
+        self.weight = nn.Parameter(torch.tensor(FIRST_WEIGHT))
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         return x[:, 0] * self.weight
 
 
 class Point(SimpleTorchXYModel):
-    """The loss is the squared distance of the weight and the label."""
+    """The loss is the squared distance of the weighted input and the label."""
 
-    def build_model(self, lr: float = 0.1) -> Any:
+    def build_model(self, lr: float = LR) -> Any:
         module = Weight()
         return module, torch.optim.SGD(module.parameters(), lr=lr), nn.MSELoss()
 
@@ -34,7 +52,8 @@ class Point(SimpleTorchXYModel):
 
 
 def labels(client: int = 0, **_: Any) -> Any:
-    """Return 300 samples with the label 0, or 100 with the label 1, in two batches each."""
-    size = (300, 100)[client]
-    samples = XYDataset(np.ones((size, 1), np.float32), np.full(size, float(client), np.float32))
-    return in_batches(samples, size // 2)
+    """Return the batches of the client with this index."""
+    own = CLIENTS[client]
+    inputs = np.full((own.samples, 1), own.input, np.float32)
+    samples = XYDataset(inputs, np.full(own.samples, own.label, np.float32))
+    return in_batches(samples, own.samples // own.steps)
