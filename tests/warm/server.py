@@ -19,7 +19,6 @@ import select
 import signal
 import socket
 import sys
-import threading
 import types
 import warnings
 from typing import Any
@@ -82,19 +81,31 @@ def fork_program(connection: socket.socket) -> dict[str, Any]:
 
 def watch(pid: int, connection: socket.socket) -> None:
     """Pass signals from the stand-in to the program, and the exit code back. Never returns."""
-
-    def pass_signals() -> None:
-        with contextlib.suppress(ConnectionError, ProcessLookupError):
-            while number := connection.recv(1):
-                os.kill(pid, number[0])
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)  # like the stand-in
-
-    threading.Thread(target=pass_signals, daemon=True).start()
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    # This needs no thread, since those of the virtual clock cannot wait for a socket.
+    child_signals, wakeup = socket.socketpair()
+    wakeup.setblocking(False)
+    signal.set_wakeup_fd(wakeup.fileno())
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    while True:
+        has_ended, status = os.waitpid(pid, os.WNOHANG)
+        if has_ended:
+            break
+        if connection in select.select([connection, child_signals], [], [])[0]:
+            os.kill(pid, next_signal(connection))
+        else:
+            child_signals.recv(1)
+    code = os.waitstatus_to_exitcode(status)
     with contextlib.suppress(ConnectionError):
         connection.sendall(str(code).encode())
     os._exit(0)
+
+
+def next_signal(connection: socket.socket) -> int:
+    """Return the signal that the stand-in has received. If it is gone, it was killed."""
+    with contextlib.suppress(ConnectionError):
+        if number := connection.recv(1):
+            return number[0]
+    return signal.SIGKILL
 
 
 def renumber(descriptors: list[int], numbers: list[int]) -> None:

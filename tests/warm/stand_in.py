@@ -1,7 +1,7 @@
 """Takes the place of `python`: the server runs the program, with this process's streams and environment.
 
 Signals to this process go to the program, and this process ends as the program does. The arguments are the
-folder of the server, and those of `python`.
+folder of the server, and those of `python`. For `clock_server.py`, these begin with `VIRTUAL_CLOCK`.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import signal
 import socket
 import sys
 
+VIRTUAL_CLOCK = "--virtual-clock"
 SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 
 
@@ -64,7 +65,7 @@ def main(folder: str, *words: str) -> None:
     arguments = list(words)
     if arguments[:1] == ["-u"]:
         os.environ["PYTHONUNBUFFERED"] = arguments.pop(0)
-    if needs_a_real_start(arguments):
+    if arguments[:1] != [VIRTUAL_CLOCK] and needs_a_real_start(arguments):
         os.execv(sys.executable, [sys.executable, *arguments])
     code = run_by_server(folder, arguments)
     if code < 0:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.library.architectures.absent import rounds_of, simulate
 from tests.programs import Program
 
 DESCRIBE = """
@@ -65,3 +66,12 @@ def test_programs_begin_with_numpy_but_draw_different_numbers(warm_python: str) 
     draw = [warm_python, "-c", f"import random, sys; print(random.random(), {numpy}.random.random())"]
     drawn = [subprocess.check_output(draw, env={"OMP_NUM_THREADS": "1"}).split() for _ in range(2)]
     assert len({*drawn[0], *drawn[1]}) == 4
+
+
+@pytest.mark.slow
+def test_a_run_on_the_virtual_clock_is_the_same_as_after_a_real_start(request, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    real = simulate("async", seconds=(10, 10, 23))
+    request.getfixturevalue("warm_clock")
+    warm = simulate("async", seconds=(10, 10, 23))
+    assert (rounds_of(warm), warm.result, warm.seconds) == (rounds_of(real), real.result, real.seconds)

@@ -27,7 +27,7 @@ from tests.library.architectures.absent import (
     simulate,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_clock")]
 
 ALL = "123456"
 AWAY = {"online": {2: [[DAY_S, None]]}}

@@ -1,0 +1,32 @@
+"""A process with the virtual clock that imports RoleML once, and forks a run for each stand-in that asks.
+
+`server.py` cannot do this, since the clock must replace threads and locks before anything is imported.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib
+import socket
+import sys
+
+from roleml.simulation.virtual import serving
+from roleml.virtual.world import World
+from tests.warm.server import accept, fork_program, settle
+
+#: what most runs import beyond `serving`
+MODULES = [
+    "numpy.random",
+    "roleml.library.architectures.gossip",
+    "roleml.library.architectures.hierarchy",
+    "roleml.library.trainers.epoch",
+]
+
+
+def serve(world: World, listener: str) -> None:
+    for name in MODULES:
+        importlib.import_module(name)
+    gc.freeze()
+    request = fork_program(accept(socket.socket(fileno=int(listener))))
+    settle(request | {"executable": sys.executable})
+    serving.serve(world, request["arguments"][-1])
