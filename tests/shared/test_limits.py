@@ -69,6 +69,7 @@ def test_a_large_value_may_have_some_aliases(monkeypatch):
     assert len(loaded(f"[&a {list(range(200))}, *a, *a, *a]")) == 4
 
 
+@pytest.mark.slow
 def test_includes_that_multiply_are_refused():
     for at in range(9):
         Path(f"{at}.yaml").write_text(f"- !include {at + 1}.yaml\n" * 9)

@@ -110,7 +110,7 @@ def test_what_is_written_beside_a_draft_of_the_same_name_is_moved_too(tmp_path: 
     }
 
 
-@pytest.mark.parametrize("folder", ["/dev/fd", "/proc/self/fd"])
+@pytest.mark.parametrize("folder", [each for each in ("/dev/fd", "/proc/self/fd") if Path(each).is_dir()])
 @pytest.mark.parametrize("linked", [False, True])
 def test_a_redirected_stream_stays_connected_to_its_file(tmp_path: Path, folder: str, linked: bool) -> None:
     with (tmp_path / "log").open("w+") as log:

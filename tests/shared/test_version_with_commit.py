@@ -6,9 +6,10 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
+
 import roleml
 from roleml.shared.build import build_id, version_with_commit
-from tests.programs import ROOT
 
 
 def test_an_installation_from_a_git_url_has_its_commit(tmp_path: Path) -> None:
@@ -21,7 +22,14 @@ def test_an_installation_from_a_git_url_has_its_commit(tmp_path: Path) -> None:
     assert version_with_commit(tmp_path / "roleml") == f"{roleml.__version__}+gabc1234"
 
 
-def test_a_checkout_has_its_commit_and_a_plain_copy_its_build(tmp_path: Path) -> None:
-    commit = subprocess.check_output(["git", "-C", ROOT, "log", "-1", "--format=%H"], text=True)
-    assert version_with_commit(ROOT / "roleml").endswith(f"+g{commit[:7]}")
+@pytest.mark.extra  # `make unit` works without Git
+def test_a_checkout_has_its_commit(tmp_path: Path) -> None:
+    git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false"]
+    subprocess.run([*git, "init", "--quiet"], cwd=tmp_path, check=True)
+    subprocess.run([*git, "commit", "--quiet", "--allow-empty", "--message=a"], cwd=tmp_path, check=True)
+    commit = subprocess.check_output([*git, "log", "-1", "--format=%H"], cwd=tmp_path, text=True)
+    assert version_with_commit(tmp_path / "roleml").endswith(f"+g{commit[:7]}")
+
+
+def test_a_plain_copy_has_its_build(tmp_path: Path) -> None:
     assert version_with_commit(tmp_path / "roleml").endswith(f"+build.{build_id(tmp_path / 'roleml')}")

@@ -178,6 +178,7 @@ class Keeper(Role):
         return self._bodies(payloads)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["service", "task"])
 def test_a_large_message_is_in_memory_only_once_while_its_handler_runs(actors: Actors, kind: str) -> None:
     probe = Probe()

@@ -48,6 +48,7 @@ def test_the_summary_states_the_quorum_if_clients_can_be_absent(name, options, q
     assert summary_lines(name, "quorum", **options) == quorum
 
 
+@pytest.mark.slow
 def test_a_comparison_warns_only_of_quorums_that_differ_and_matter():
     runs = {
         "server": ("server", LEAVING),
@@ -85,6 +86,7 @@ def test_checkpoints_do_not_make_rounds_wait_for_visible_outages(name, waits):
         assert rounds_of(outcome) == [(15 + 16 + 60, "13456"), (60, "13456")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "is_noted"), [(LEAVING, True), ({**LEAVING, "wait_for_lost": False}, False), ({}, False)]
 )
@@ -110,6 +112,7 @@ class Selecting(Star):
         self.removed = {"count": count}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("architecture", "option", "is_ignored"),
     [
@@ -128,6 +131,7 @@ def test_an_architecture_cannot_ignore_an_option_in_silence(architecture, option
     assert sum(f"not applied the run's '{option}'" in text for text in outcome.warnings) == is_ignored
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("original", "options"),
     [

@@ -1,4 +1,4 @@
-"""Each architecture learns, and equals `server` where it must. These tests run in `make unit`."""
+"""Each architecture learns, and equals `server` where it must. `make unit` trains each of them once."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ def test_an_architecture_learns_which_input_is_larger(architecture):
     assert list(train(architecture).predict(NEW_INPUTS)) == [1, 0, 1, 0]
 
 
+@pytest.mark.slow
 def test_a_hierarchy_and_gossip_on_the_complete_graph_equal_the_server():
     expected = train("server").model.get_params()
     for trained in (train("hierarchy", aggregators=2), train("gossip", graph="complete")):

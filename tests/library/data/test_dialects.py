@@ -137,6 +137,7 @@ def check(folder, seed):
         np.testing.assert_array_equal(table.values(name), wanted, f"{name}, seed {seed}", strict=True)
 
 
+@pytest.mark.slow
 def test_random_tables_have_the_values_that_were_written(way, tmp_path: Path) -> None:
     for seed in range(25):
         check(tmp_path, seed)

@@ -69,6 +69,7 @@ def test_a_run_has_a_result_if_clients_have_no_test_part(host: Host, caplog: Any
     assert "the result lacks the test on the clients' 'dataset_test'" in caplog.text
 
 
+@pytest.mark.slow
 def test_the_scores_of_all_clients_are_those_of_all_samples(host: Host) -> None:
     data = read("digits", clients=3, alpha=0.3, batch_size=200)
     own = [

@@ -42,6 +42,7 @@ def federate(estimator: Any, y: Any, rounds: int, *, corrects: bool = True, abse
     return server.scores(X)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("classes", [2, 3])
 @pytest.mark.parametrize(
     "options",
@@ -64,6 +65,7 @@ def test_a_logistic_regression_reaches_the_fit_on_all_rows(options: Any, classes
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("estimator", "y"),
     [
@@ -78,6 +80,7 @@ def test_least_squares_reach_the_fit_on_all_rows(estimator: Any, y: Any) -> None
     np.testing.assert_allclose(federate(estimator, y, 80), clone(estimator).fit(X, y).predict(X), atol=0.5)
 
 
+@pytest.mark.slow
 def test_the_rounds_recover_from_absent_clients() -> None:
     right = LogisticRegression().fit(X, CLASSES).predict_proba(X)
     np.testing.assert_allclose(federate(LogisticRegression(), CLASSES, 90, absent=0.4), right, atol=0.01)

@@ -254,6 +254,7 @@ def test_the_search_finds_each_way_to_ask_who_wrote_a_class(body, asks):
     assert asks_who_wrote_a_class(ast.parse(f"def function(): {body}")) is asks
 
 
+@pytest.mark.slow
 def test_only_compat_asks_for_the_module_or_the_overridden_methods_of_a_class():
     package = LIBRARY.parent
     found = set()

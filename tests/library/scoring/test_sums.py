@@ -40,6 +40,7 @@ def scores_of(seed: int, sizes: list[int], names: list[str], copies: int = 1) ->
     return scores_from_terms(add_terms(terms), names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "copies"), [(["f1", "precision", "recall", "auc"], 1), (["mae", "rmse", "r2"], 4)]
 )
@@ -75,6 +76,7 @@ def test_the_same_predictions_have_the_same_intervals_in_a_training_and_in_a_tes
             assert from_sums[end] == pytest.approx(from_predictions[end])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("setting", "name"), [("four classes", "f1"), ("normal errors", "r2")])
 def test_sums_cover_a_mean_over_classes_and_a_high_r2(setting: str, name: str) -> None:
     draw, _ = SETTINGS[setting]

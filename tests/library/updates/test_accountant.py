@@ -16,6 +16,7 @@ def epsilon_after(rounds: int, multiplier: float, probability: float, delta: flo
     return accountant.epsilon
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("multiplier", "probability", "delta", "epsilon"),
     [
@@ -112,6 +113,7 @@ def test_an_accountant_continues_from_its_state() -> None:
     assert later.epsilon_after(2.0, 0.1) == accountant.epsilon_after(2.0, 0.1) > later.epsilon
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("probability", [None, 0.2])
 def test_the_required_noise_is_just_enough(probability: float | None) -> None:
     multiplier = required_multiplier(3.0, 1e-5, 10, probability)
