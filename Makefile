@@ -7,7 +7,7 @@
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
 # The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, and a
-# browser. `make unit` needs neither.
+# browser. `make unit` and `make test-code` need neither.
 #
 # `make test` installs torch. Its default wheel on Linux contains CUDA (gigabytes). For the small CPU build, set
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
@@ -18,10 +18,9 @@ PYTHON   ?= python3
 VENV     ?= .venv
 VERSIONS ?= constraints.txt
 ARGS     ?=
-# What `make unit` runs by default: the runtime, the library with its architectures, and `federated.train`.
+# What `make unit` runs by default: the runtime and the library, with one call of `federated.train` for each architecture.
 # It leaves out the folders whose tests run whole studies.
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
-TESTS    += tests/federated/test_training.py
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
 # than cores. tests/durations.py sorts the files, with long ones first.
@@ -32,7 +31,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit test test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -45,8 +44,16 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 	@$(BIN)/python -m pytest --numprocesses 3 --hypothesis-profile quick -m "not broker and not slow and not extra" \
 	  $(TESTS) $(ARGS)
 
+# tests/conftest.py says which tests have the mark `system`.
+test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch (CODE_TIME)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
+
+test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser (SYSTEM_TIME)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
+
+# Both kinds of tests share one run of pytest, so that some compute while others wait.
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
-test: $(VENV)/.dev broker browser ## all tests, lint and types, with the pinned versions (over 20 minutes on two cores)
+test: $(VENV)/.dev broker browser ## test-code, test-system and lint (ALL_TIME)
 	@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
 	$(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(ARGS); tests=$$?; \
@@ -113,7 +120,7 @@ faults: $(VENV)/.dev broker ## test faults of processes, the broker and the netw
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"
 	@MALLOC_MMAP_THRESHOLD_=131072 $(BIN)/python -m tests.faults.soak --page tests/faults/RESULTS.md $(ARGS)
 
-compose: $(VENV)/.dev ## ten standing devices, five runs and their faults in Docker
+compose: $(VENV)/.dev ## ten sites, five runs and their faults in Docker
 	$(BIN)/python -m tests.compose.standing
 
 fuzz: $(VENV)/.dev $(VENV)/.fuzz ## coverage-guided fuzzing of all decoders (three minutes, or ARGS="--seconds 60 header")

@@ -23,6 +23,11 @@ EXTRA += ["datasets", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboos
 EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
+#: A test gets the mark `system` if it needs a broker, has one of these fixtures, or its file has one of these
+#: names at the top level. Any other test that starts a program needs that mark written out.
+SYSTEM_FIXTURES = {"package_of", "warm_python"}
+SYSTEM_NAMES = {"Browser", "Program", "run_program", "subprocess", "type_in"}
+
 # Failed assertions in these modules also show their values.
 pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults", "tests.core")
 
@@ -53,8 +58,17 @@ settings.load_profile("roleml")
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "slow: takes seconds, so `make unit` leaves it out")
     config.addinivalue_line("markers", "extra: needs a package that the extra `unit` does not install")
+    config.addinivalue_line("markers", "system: starts a broker, a program or a browser")
     if without_extra(config):
         sys.meta_path.insert(0, WithoutExtra())
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    for test in items:
+        starts_programs = SYSTEM_FIXTURES & set(test.fixturenames) or vars(test.module).keys() & SYSTEM_NAMES
+        if starts_programs or test.get_closest_marker("broker"):
+            test.add_marker("system")
 
 
 class WithoutExtra:

@@ -120,10 +120,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize("broker_node", ["rabbitmq", DOUBLE], indirect=True, scope="function")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    for item in items:
-        if _brokers_of(item):
-            item.add_marker("broker")
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if _brokers_of(item):
+        item.add_marker("broker")
 
 
 def _brokers_of(item: pytest.Item) -> set[str]:
