@@ -19,23 +19,23 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from rows import machine, write_between
+from benchmarks import ROOT
+from benchmarks.rows import machine, write_between
 
-HERE = Path(__file__).resolve().parent
-HISTORY = HERE / "history.jsonl"
-PAGE = HERE.parent / "docs/reference/measurements.md"
+HISTORY = ROOT / "benchmarks/history.jsonl"
+PAGE = ROOT / "docs/reference/measurements.md"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
-#: the benchmarks with targets, and their arguments
+#: the benchmarks with targets, each with its module and its arguments
 BENCHMARKS: dict[str, list[str]] = {
-    "real_models": [],
-    "simulation": [],
-    "broker": ["--targets"],
-    "reading": [],
-    "disk": [],
-    "large_model": [],
-    "hub_memory": [],
-    "week": [],
+    "real_models": ["benchmarks.simulations.real_models"],
+    "simulation": ["benchmarks.simulations.simulation"],
+    "broker": ["benchmarks.messaging.broker", "--targets"],
+    "reading": ["benchmarks.data.reading"],
+    "disk": ["benchmarks.data.disk"],
+    "large_model": ["benchmarks.memory.large_model"],
+    "hub_memory": ["benchmarks.memory.hub_memory"],
+    "week": ["benchmarks.simulations.week"],
 }
 #: the benchmarks whose number of runs for each program can be set
 WITH_TURNS = ("real_models", "simulation", "disk")
@@ -44,7 +44,7 @@ WORSE = 1.15
 
 def commit() -> str:
     done = subprocess.run(
-        ["git", "rev-parse", "--short", "HEAD"], cwd=HERE, capture_output=True, text=True, check=False
+        ["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
     )
     return done.stdout.strip()
 
@@ -54,7 +54,7 @@ def measure(name: str, *, quick: bool, turns: int | None = None) -> list[dict[st
     print(f"== {name}", flush=True)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "rows.json"
-        command = [sys.executable, str(HERE / f"{name}.py"), "--json", str(file), *BENCHMARKS[name]]
+        command = [sys.executable, "-m", *BENCHMARKS[name], "--json", str(file)]
         if turns is not None and name in WITH_TURNS:
             command += ["--turns", str(turns)]
         subprocess.run(command + (["--quick"] if quick else []), check=True)

@@ -16,7 +16,7 @@ ROW = re.compile(r"\| `(\S+\.py)` \| `(\S+)` \|")
 #: Runs in a new process, to observe all threads. The first call is not typical.
 TRACE = """
 import json, sys, time
-from steps import Pair, Recorder
+from benchmarks.messaging.steps import Pair, Recorder
 
 with Recorder() as recorder, Pair(sys.argv[1], recorder) as pair:
     executors = [role.base._mailbox.executor for role in (pair.caller, pair.callee)]
@@ -48,7 +48,7 @@ def traced(url: str, message: str = "service") -> tuple[list[list[Step]], list[l
         [sys.executable, "-c", TRACE, url, message],
         capture_output=True,
         text=True,
-        cwd=ROOT / "benchmarks",
+        cwd=ROOT,
         check=False,
     )
     assert done.returncode == 0, done.stderr
@@ -89,7 +89,7 @@ def test_the_page_follows_an_event() -> None:
 
 
 FILES = """
-from steps import MESSAGES, Pair, Recorder, traces
+from benchmarks.messaging.steps import MESSAGES, Pair, Recorder, traces
 
 with Recorder() as recorder, Pair("embedded://files", recorder) as pair:
     for message in MESSAGES:
@@ -98,5 +98,5 @@ with Recorder() as recorder, Pair("embedded://files", recorder) as pair:
 
 
 def test_a_call_a_task_and_an_event_pass_at_most_15_files() -> None:
-    output = subprocess.check_output([sys.executable, "-c", FILES], text=True, cwd=ROOT / "benchmarks")
+    output = subprocess.check_output([sys.executable, "-c", FILES], text=True, cwd=ROOT)
     assert [0 < int(files) <= 15 for files in output.split()] == [True] * 3, output

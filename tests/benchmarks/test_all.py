@@ -2,28 +2,13 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-FILE = Path(__file__).resolve().parents[2] / "benchmarks" / "all.py"
-
-
-@pytest.fixture(scope="module")
-def bench() -> Iterator[Any]:
-    sys.path.insert(0, str(FILE.parent))
-    spec = importlib.util.spec_from_file_location("benchmarks_all", FILE)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    yield module
-    sys.path.remove(str(FILE.parent))
+from benchmarks import all as bench
 
 
 def row(name: str, value: float, **more: Any) -> dict[str, Any]:
@@ -37,7 +22,7 @@ def run(
     return {"date": date, "commit": "abc", "machine": machine, "quick": quick, "rows": {"broker": list(rows)}}
 
 
-def test_only_runs_of_the_same_size_on_the_same_kind_of_machine_are_compared(bench: Any) -> None:
+def test_only_runs_of_the_same_size_on_the_same_kind_of_machine_are_compared() -> None:
     history = [run(date="1"), run(date="2"), run(machine="other"), run(quick=True)]
     assert bench.last_like(run(), history)["date"] == "2"
     assert bench.last_like(run(machine="new"), history) is None
@@ -54,12 +39,12 @@ def test_only_runs_of_the_same_size_on_the_same_kind_of_machine_are_compared(ben
     ],
 )
 def test_a_factor_above_one_means_worse(
-    bench: Any, now: dict[str, Any], before: dict[str, Any] | None, factor: float | None
+    now: dict[str, Any], before: dict[str, Any] | None, factor: float | None
 ) -> None:
     assert bench.change(now, before) == (None if factor is None else pytest.approx(factor))
 
 
-def test_the_table_marks_missed_targets(bench: Any) -> None:
+def test_the_table_marks_missed_targets() -> None:
     now = run(
         row("call", 1.2, target="at most 1.1", holds=False, absolute="6 s / 5 s"),
         row("rate", 0.95, target="at least 0.8", holds=True),
@@ -74,9 +59,7 @@ def test_the_table_marks_missed_targets(bench: Any) -> None:
     ]
 
 
-def test_the_manual_has_the_figures_of_the_last_full_run_of_each_benchmark(
-    bench: Any, tmp_path: Path
-) -> None:
+def test_the_manual_has_the_figures_of_the_last_full_run_of_each_benchmark(tmp_path: Path) -> None:
     runs = [each for each in bench.read_history() if not each["quick"]]
     assert {name for each in runs for name in each["rows"]} >= bench.BENCHMARKS.keys()
     page = tmp_path / "page.md"
@@ -87,9 +70,7 @@ def test_the_manual_has_the_figures_of_the_last_full_run_of_each_benchmark(
     assert page.read_bytes() == bench.PAGE.read_bytes()
 
 
-def test_figures_without_targets_are_written_between_the_marks_of_the_page(
-    bench: Any, tmp_path: Path
-) -> None:
+def test_figures_without_targets_are_written_between_the_marks_of_the_page(tmp_path: Path) -> None:
     begin, end = "<!-- made by make bench, broker: begin -->", "<!-- made by make bench, broker: end -->"
     page = tmp_path / "page.md"
     page.write_text(f"before\n{begin}\nold\n{end}\nafter\n", encoding="utf-8")
@@ -107,7 +88,7 @@ def test_figures_without_targets_are_written_between_the_marks_of_the_page(
     ]
 
 
-def test_the_saved_history_can_be_read(bench: Any, tmp_path: Path) -> None:
+def test_the_saved_history_can_be_read(tmp_path: Path) -> None:
     history = tmp_path / "history.jsonl"
     assert bench.read_history(history) == []
     history.write_text(json.dumps(run()) + "\n", encoding="utf-8")

@@ -2,26 +2,19 @@
 
 from __future__ import annotations
 
-import importlib
 import json
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
 import torch
 from sklearn.linear_model import LogisticRegression
 
-ROOT = Path(__file__).resolve().parents[2]
+from benchmarks import ROOT
+from benchmarks.methods import papers
 
 
-@pytest.fixture
-def papers(monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    return importlib.import_module("papers")
-
-
-def test_the_synthetic_data_have_the_distribution_of_the_paper(papers: Any) -> None:
+def test_the_synthetic_data_have_the_distribution_of_the_paper() -> None:
     clients = papers.synthetic_clients(0, clients=300)
     assert np.percentile([len(y) - 50 for _, y in clients], [16, 50, 84]) == pytest.approx(
         np.exp([2, 4, 6]), rel=0.4
@@ -34,7 +27,7 @@ def test_the_synthetic_data_have_the_distribution_of_the_paper(papers: Any) -> N
     assert LogisticRegression(C=1e6, max_iter=5000).fit(x - x.mean(0), y).score(x - x.mean(0), y) == 1
 
 
-def test_a_short_run_is_stored_and_shown_as_partial(papers: Any, tmp_path: Path) -> None:
+def test_a_short_run_is_stored_and_shown_as_partial(tmp_path: Path) -> None:
     (page := tmp_path / "page.md").write_text(f"{papers.BEGIN}\n{papers.END}\n")
     with torch.random.fork_rng():
         papers.main(
@@ -47,11 +40,11 @@ def test_a_short_run_is_stored_and_shown_as_partial(papers: Any, tmp_path: Path)
     assert text.count("not run") == 3
 
 
-def test_the_page_shows_the_stored_results(papers: Any) -> None:
+def test_the_page_shows_the_stored_results() -> None:
     page = (ROOT / "docs/reference/papers.md").read_text(encoding="utf-8")
-    assert papers.table(ROOT / "benchmarks/reproduced") in page, "make papers ARGS=--table"
+    assert papers.table(papers.RESULTS) in page, "make papers ARGS=--table"
 
 
-def test_the_error_for_missing_data_names_the_package(papers: Any, tmp_path: Path) -> None:
+def test_the_error_for_missing_data_names_the_package(tmp_path: Path) -> None:
     with pytest.raises(SystemExit, match="apt-get install dataset-fashion-mnist"):
         papers.main(["dp-sgd", f"--data={tmp_path / 'missing'}"])

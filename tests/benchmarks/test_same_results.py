@@ -5,6 +5,9 @@ from __future__ import annotations
 import importlib
 import json
 import math
+import os
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +19,12 @@ from roleml.experiments.short_form.options import STUDY, TRAINING
 from roleml.library.algorithms import FedProx
 from roleml.library.algorithms.registry import ALGORITHMS
 
-BENCHMARKS = Path(__file__).resolve().parents[2] / "benchmarks"
+FOLDER = Path(__file__).resolve().parents[2] / "benchmarks/refactoring"
 
 
 @pytest.fixture
 def same_results(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
-    monkeypatch.syspath_prepend(BENCHMARKS)
+    monkeypatch.syspath_prepend(FOLDER)
     monkeypatch.chdir(tmp_path)
     return importlib.import_module("same_results")
 
@@ -80,6 +83,20 @@ def test_the_last_bit_of_a_metric_and_missing_values_and_runs_are_noticed(same_r
         "removed": ["only the first record has this run"],
         "added": ["only the second record has this run"],
     }
+
+
+def test_the_checkout_in_pythonpath_is_recorded_instead_of_the_current_one(tmp_path: Path) -> None:
+    for package in ("roleml", "benchmarks"):
+        (tmp_path / f"{package}.py").write_text(f"raise SystemExit('the other {package}')")
+    done = subprocess.run(
+        [sys.executable, FOLDER / "same_results.py", "record", tmp_path / "record.json", "--only", "trees/*"],
+        cwd=FOLDER.parents[1],
+        env={**os.environ, "PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.stderr.endswith("the other roleml\n")
 
 
 def test_a_pattern_that_matches_no_run_is_refused(same_results: Any) -> None:

@@ -2,28 +2,16 @@
 
 from __future__ import annotations
 
-import importlib
-import sys
-from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from benchmarks.messaging import scale
 from tests.broker.node import Node
 
-FOLDER = str(Path(__file__).resolve().parents[2] / "benchmarks")
 
-
-@pytest.fixture(scope="module")
-def scale() -> Iterator[Any]:
-    sys.path.insert(0, FOLDER)
-    yield importlib.import_module("scale")
-    sys.path.remove(FOLDER)
-
-
-def a_run(scale: Any, members: int, **more: Any) -> Any:
+def a_run(members: int, **more: Any) -> Any:
     held = scale.Holdings(2, 3 * members, 10 * members, 4 * members, members**2, 1, 0, 1000 * members, 7, 5)
     nothing = scale.Holdings(0, 0, 0, 2, 0, 0, 0, 0, 0, 0)
     plain = scale.Run(
@@ -33,31 +21,31 @@ def a_run(scale: Any, members: int, **more: Any) -> Any:
     return replace(plain, **more)
 
 
-def line(scale: Any, name: str) -> Any:
+def line(name: str) -> Any:
     return next(each for each in scale.LINES if each.name == name)
 
 
-def test_quadratic_and_linear_growth_are_distinguished(scale: Any) -> None:
-    runs = [a_run(scale, members) for members in (25, 50, 100)]
-    assert scale.growth(line(scale, "broker: queues"), runs) == pytest.approx(1.0)
-    assert scale.growth(line(scale, "broker: bindings"), runs) == pytest.approx(2.0)
-    assert scale.slope(line(scale, "broker: queues"), runs) == pytest.approx(10.0)
-    assert scale.slope(line(scale, "start, s"), runs) == pytest.approx(2.0)
-    assert scale.growth(line(scale, "broker afterwards: anything else"), runs) is None
+def test_quadratic_and_linear_growth_are_distinguished() -> None:
+    runs = [a_run(members) for members in (25, 50, 100)]
+    assert scale.growth(line("broker: queues"), runs) == pytest.approx(1.0)
+    assert scale.growth(line("broker: bindings"), runs) == pytest.approx(2.0)
+    assert scale.slope(line("broker: queues"), runs) == pytest.approx(10.0)
+    assert scale.slope(line("start, s"), runs) == pytest.approx(2.0)
+    assert scale.growth(line("broker afterwards: anything else"), runs) is None
 
 
-def test_everything_except_shared_exchanges_counts_as_left_behind(scale: Any) -> None:
-    run = a_run(scale, 25)
+def test_everything_except_shared_exchanges_counts_as_left_behind() -> None:
+    run = a_run(25)
     assert run.remains == 0
     for what in ("connections", "channels", "queues", "exchanges", "bindings", "messages"):
         more = replace(run.left, **{what: getattr(run.left, what) + 1})
         assert replace(run, left=more).remains == 1
 
 
-def test_the_tables_have_a_column_for_each_fleet_and_name_the_broker(scale: Any) -> None:
-    runs = [a_run(scale, members) for members in (25, 50)]
+def test_the_tables_have_a_column_for_each_fleet_and_name_the_broker() -> None:
+    runs = [a_run(members) for members in (25, 50)]
     piece = scale.Piece("channel", 26_000.0, 4.0, 0.0, 0.001)
-    text = scale.tables(runs, [a_run(scale, 12)], [piece], "3.10.8")
+    text = scale.tables(runs, [a_run(12)], [piece], "3.10.8")
     assert "RabbitMQ 3.10.8" in text
     assert "| actors | 25 | 50 | each further one | exponent |" in text
     assert "| broker: queues | 250 | 500 | 10 | 1.00 |" in text
@@ -65,7 +53,7 @@ def test_the_tables_have_a_column_for_each_fleet_and_name_the_broker(scale: Any)
     assert "| channel | 26.0 | 4.0 | 0.0 | 1.00 |" in text
 
 
-def test_each_member_has_as_many_subscribers_as_subscriptions_mostly_in_other_processes(scale: Any) -> None:
+def test_each_member_has_as_many_subscribers_as_subscriptions_mostly_in_other_processes() -> None:
     plan = scale.Plan("s", 12, 4, 3)
     listened_to = [name for number in range(12) for name in plan.neighbours_of(number)]
     assert {listened_to.count(plan.name(number)) for number in range(12)} == {4}
@@ -76,9 +64,7 @@ def test_each_member_has_as_many_subscribers_as_subscriptions_mostly_in_other_pr
     assert everybody.neighbours_of(4) == ["s-0", "s-1", "s-2", "s-3"]
 
 
-def test_a_small_fleet_starts_works_loses_a_process_and_leaves_nothing(
-    scale: Any, breakable_node: Node
-) -> None:
+def test_a_small_fleet_starts_works_loses_a_process_and_leaves_nothing(breakable_node: Node) -> None:
     run = scale.run(breakable_node, scale.Plan("fleet", 6, 2, 2), 3)
     assert run.subscriptions == 6 * 8
     # Each member has two roles with two queues, and an inbox. The hub has an inbox, a process two queues.

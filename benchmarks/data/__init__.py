@@ -1,0 +1,1 @@
+"""The cost of work on files and tables."""
