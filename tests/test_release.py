@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.metadata
 import os
 import re
+import shlex
 import socket
 import subprocess
 import sys
@@ -14,13 +15,15 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from roleml.cli.main import parser
+from tests.manual import DOCS, code_blocks
 from tests.released.flags import parsers
 
 ROOT = Path(__file__).resolve().parent.parent
 
 NO_BROKER = "Connection refused"
-#: each command, its arguments, and a part of its error in an installation without extras; None if it works
-WITHOUT_EXTRAS = [
+NO_NUMPY = "pip install numpy scipy scikit-learn"
+#: each command, its arguments, and a part of its error; None if it works
+WITH_ONLY_THE_RUNTIME = [
     ("new", "blank app", None),
     ("check", "app/config.yaml", None),
     ("graph", "app/config.yaml", None),
@@ -34,15 +37,15 @@ WITHOUT_EXTRAS = [
     ("broker provision", "app/config.yaml --vhost app", None),
     ("broker down", "--folder node", None),
     ("broker up", "--folder node --server absent", "does not contain a RabbitMQ"),
-    ("demo", "", "roleml[demo]"),
-    ("check", "study.yaml", "roleml[numpy]"),
-    ("simulate", "study.yaml", "roleml[numpy]"),
-    ("data", "rows.csv", "roleml[numpy]"),
-    ("train", "digits --model mlp", "roleml[numpy]"),
-    ("stats", "rows.csv", "roleml[numpy]"),
-    ("predict", "last rows.csv", "roleml[numpy]"),
-    ("hub", "hub.yaml BROKER", "roleml[numpy]"),
-    ("submit", "study.yaml BROKER", "roleml[numpy]"),
+    ("demo", "", NO_NUMPY),
+    ("check", "study.yaml", NO_NUMPY),
+    ("simulate", "study.yaml", NO_NUMPY),
+    ("data", "rows.csv", NO_NUMPY),
+    ("train", "digits --model mlp", NO_NUMPY),
+    ("stats", "rows.csv", NO_NUMPY),
+    ("predict", "last rows.csv", NO_NUMPY),
+    ("hub", "hub.yaml BROKER", NO_NUMPY),
+    ("submit", "study.yaml BROKER", NO_NUMPY),
     ("sweep", "app/config.yaml", "roleml[plot]"),
     ("compare", "last", "roleml[plot]"),
     ("key", "mine", "roleml[secure]"),
@@ -75,6 +78,19 @@ for line in sys.argv[1].splitlines():
         code = end.code
     print("exit code", code)
 """
+IMPORT_FEDERATED = """
+try:
+    from roleml import federated
+except ModuleNotFoundError as error:
+    print(error)
+"""
+#: The runtime imports no package for training, although they are installed.
+IMPORT_ESSENTIALS = """
+import sys
+import roleml.essentials
+
+assert not sys.modules.keys() & {"numpy", "scipy", "sklearn"}
+"""
 
 
 def run(*command: str | Path, folder: Path) -> str:
@@ -93,26 +109,67 @@ def test_every_dependency_is_pinned() -> None:
 
 
 def try_every_command(python: Path, folder: Path) -> None:
-    """Assert that each command works without extras, or names the extra that it needs."""
+    """Assert that each command works with only the runtime, or names the packages that it needs."""
     (folder / "study.yaml").write_text("federated: {data: digits, model: mlp}\n")
     (folder / "hub.yaml").write_text("devices: [north]\n")
     (folder / "device.yaml").write_text("data: {rows: rows.csv}\nwait_for_broker_s: 0\n")
     (folder / "definitions.json").write_text('{"vhosts": [{"name": "app"}]}')
     (folder / "rows.csv").write_text("a,b\n1,2\n")
     commands = {each.prog.removeprefix("roleml ") for each in parsers(parser())} - {"roleml", "broker"}
-    assert {command for command, _, _ in WITHOUT_EXTRAS} == commands
+    assert {command for command, _, _ in WITH_ONLY_THE_RUNTIME} == commands
     with socket.socket() as closed:  # its port is taken, and refuses connections
         closed.bind(("127.0.0.1", 0))
         place = f"me:x@127.0.0.1:{closed.getsockname()[1]}"
-        lines = "\n".join(f"{command} {arguments}" for command, arguments, _ in WITHOUT_EXTRAS)
+        lines = "\n".join(f"{command} {arguments}" for command, arguments, _ in WITH_ONLY_THE_RUNTIME)
         lines = lines.replace("BROKER", f"--broker amqp://{place}/app").replace("API", f"http://{place}")
         said = run(python, "-u", "-c", COMMANDS, lines, folder=folder)
     assert "Traceback" not in said, said
-    for row, output in zip(WITHOUT_EXTRAS, said.split("=== ")[1:], strict=True):
+    for row, output in zip(WITH_ONLY_THE_RUNTIME, said.split("=== ")[1:], strict=True):
         assert (row[2] or "exit code 0") in output, (row, output)
 
 
-def test_a_released_package_works_without_extras_and_runs_the_demo_with_its_own(tmp_path: Path) -> None:
+def pip(python: Path, command: str, *arguments: str | Path, folder: Path) -> str:
+    """Run our pip for another environment, with the pinned versions and without compiling modules."""
+    if command == "install":
+        arguments += ("--no-compile", "--constraint", ROOT / "constraints.txt")
+    return run(sys.executable, "-m", "pip", "--python", python, command, *arguments, folder=folder)
+
+
+def try_the_runtime_alone(python: Path, source: Path, folder: Path) -> None:
+    """Install the source with the manual's commands for a small device, and try the result."""
+    blocks = code_blocks(DOCS / "get-started/install.md", "console")
+    (block,) = [block for block in blocks if "--no-deps" in block]
+    for line in block.splitlines():
+        pip(python, *shlex.split(line.removeprefix("$ pip ")), folder=source)
+    assert installed_packages(python) == {"msgpack", "pika", "pyyaml", "roleml"}
+    try_every_command(python, folder)
+    assert NO_NUMPY in run(python, "-c", IMPORT_FEDERATED, folder=folder)
+
+
+def try_the_first_examples(python: Path, folder: Path) -> None:
+    """Run the demo, the README's first call, and the trainings that the page on installation promises."""
+    assert not installed_packages(python) & {"matplotlib", "rich"}
+    said = run(python.with_name("roleml"), "demo", "--rounds", "2", folder=folder)
+    assert "after 2 rounds" in said
+    assert "roleml[plot]" in said
+    (report,) = re.findall(r"(?m)^report: (.+)", said)
+    assert (folder / report).is_file()
+
+    program = IMPORT_ESSENTIALS + code_blocks(ROOT / "README.md", "python")[0]
+    table = str(ROOT / "examples/standing/north/patients.csv")
+    for model in ("trees", "sklearn.linear_model.LogisticRegression"):
+        program += f"federated.train({model!r}, {table!r}, target='diagnosis', clients=2, rounds=1)\n"
+    said = run(python, "-c", program, folder=folder)
+    (summary,) = code_blocks(ROOT / "README.md", "text")
+    assert set(summary.splitlines()) - {"..."} <= set(said.splitlines()), said
+
+
+def installed_packages(python: Path) -> set[str]:
+    records = python.parent.parent.glob("lib/*/site-packages/*.dist-info")
+    return {canonicalize_name(record.name.partition("-")[0]) for record in records}
+
+
+def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_path: Path) -> None:
     run("make", "release", f"BIN={Path(sys.executable).parent}", f"DIST={tmp_path}", folder=ROOT)
     (wheel,) = tmp_path.glob("*.whl")
     (source,) = tmp_path.glob("*.tar.gz")
@@ -121,26 +178,16 @@ def test_a_released_package_works_without_extras_and_runs_the_demo_with_its_own(
     assert re.fullmatch(rf"\d+\.\d+\.\d+(\.dev\d+\+g{commit})?", version)
     assert source.name == f"roleml-{version}.tar.gz"
 
-    # This saves most of the time: no separate pip, and no compilation of unused modules.
-    run(sys.executable, "-m", "venv", "--without-pip", "empty", folder=tmp_path)
-    programs = tmp_path / "empty" / "bin"
-    install = [
-        sys.executable,
-        "-m",
-        "pip",
-        "--python",
-        programs / "python",
-        "install",
-        "--quiet",
-        "--no-compile",
-    ]
-    run(*install, "--constraint", ROOT / "constraints.txt", wheel, folder=tmp_path)
-    (tmp_path / "bare").mkdir()
-    try_every_command(programs / "python", tmp_path / "bare")
+    (distribution,) = importlib.metadata.distributions(path=[str(wheel)])
+    assert {"numpy", "digits"} <= set(distribution.metadata.get_all("Provides-Extra")), "released extras"
 
-    run(*install, "--constraint", ROOT / "constraints.txt", f"{wheel}[demo]", folder=tmp_path)
-    assert run(programs / "roleml", "--version", folder=tmp_path).startswith(f"roleml {version}")
-    lines = run(programs / "roleml", "demo", "--rounds", "2", "-o", "results", folder=tmp_path)
-    assert "after 2 rounds" in lines
-    (plot,) = (tmp_path / "results").rglob("metrics.png")
-    assert plot.stat().st_size > 0
+    run("tar", "-xf", source, folder=tmp_path)
+    run(sys.executable, "-m", "venv", "--without-pip", "empty", folder=tmp_path)
+    python = tmp_path / "empty/bin/python"
+    work = tmp_path / "work"
+    work.mkdir()
+    try_the_runtime_alone(python, tmp_path / f"roleml-{version}", work)
+
+    pip(python, "install", "--force-reinstall", wheel, folder=work)
+    assert run(python.with_name("roleml"), "--version", folder=work).startswith(f"roleml {version}")
+    try_the_first_examples(python, work)

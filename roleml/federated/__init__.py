@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from roleml.federated.loading import load
-from roleml.federated.results import Evaluated, Trained
-from roleml.federated.training import attach, evaluate, statistics, train
-from roleml.library.algorithms import Algorithm
-from roleml.library.frameworks.stored_code import MissingCodeError
-from roleml.library.prediction.predictor import Predictor
-from roleml.library.script_clients.loop import rounds
-from roleml.library.trainers.current_client import client
-from roleml.runs.statistics.result import Statistics
+from roleml.shared import extras as _extras
+
+try:
+    from roleml.federated.loading import load
+    from roleml.federated.results import Evaluated, Trained
+    from roleml.federated.training import attach, evaluate, statistics, train
+    from roleml.library.algorithms import Algorithm
+    from roleml.library.frameworks.stored_code import MissingCodeError
+    from roleml.library.prediction.predictor import Predictor
+    from roleml.library.script_clients.loop import rounds
+    from roleml.library.trainers.current_client import client
+    from roleml.runs.statistics.result import Statistics
+except ModuleNotFoundError as error:  # Python would name only the first missing package
+    raise ModuleNotFoundError(_extras.missing_extra(error) or str(error), name=error.name) from error
 
 __all__ = [
     "Algorithm",

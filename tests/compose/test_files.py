@@ -183,7 +183,7 @@ def test_the_files_of_the_image_exist_and_it_has_neither_torch_nor_a_root_user()
     (extras,) = [line.partition("=")[2] for line in lines if line.startswith("ARG EXTRAS=")]
     installed = " ".join(re.findall(rf"^(?:{extras.replace(',', '|')}) = (.*)$", project, re.MULTILINE))
     assert "cryptography" in installed
-    assert all(name in installed for name in ("scikit-learn", "dp-accounting", "pyarrow", "openpyxl"))
+    assert all(name in installed for name in ("dp-accounting", "pyarrow", "openpyxl"))
     assert "torch" not in installed
     assert [line for line in lines if line.startswith("USER ")][-1] == "USER roleml"
     assert 'ENTRYPOINT ["roleml"]' in lines

@@ -17,6 +17,7 @@ from roleml.hosting.foreground import tell
 from roleml.hosting.processes import EndedTooEarlyError
 from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import new_run_folder
+from roleml.shared.extras import training_packages_advice
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -31,8 +32,6 @@ DESCRIPTION = """\
 Train a small neural network by federated averaging. A server and some clients share the handwritten digits of
 scikit-learn; each is an actor. They use the embedded broker, and nothing is downloaded."""
 
-NEEDED = {"numpy": "numpy", "sklearn": "scikit-learn", "matplotlib": "matplotlib"}
-
 
 def register(commands: Any) -> None:
     """Add `demo` to the command line."""
@@ -46,9 +45,8 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Train, then write the files of the run and list them. An interruption keeps the existing files."""
     options = from_arguments(arguments)
-    missing = [package for module, package in NEEDED.items() if find_spec(module) is None]
-    if missing:
-        raise CommandError(f"needs {', '.join(missing)}: pip install 'roleml[demo]'")
+    if advice := training_packages_advice():
+        raise CommandError(advice)
     # these imports are slow, and `roleml --help` does not need numpy and matplotlib
     from roleml.cli.demo.application import actor_configs
     from roleml.cli.launch import chosen_broker
@@ -117,14 +115,19 @@ def say(text: str) -> None:
 
 
 def report(options: DemoOptions, folder: Path) -> None:
-    """Write the table and the plot, show the final table, and list the files."""
-    from roleml.cli.demo.plot import plot_metrics
+    """Write the table, the report and, with matplotlib, the plot. Print the result and the files."""
     from roleml.cli.demo.report import read_rounds, write_csv
     from roleml.runs.report.page import PAGE, write
 
     records = read_rounds(folder)
     write_csv(folder / "metrics.csv", records)
-    plot_metrics(folder / "metrics.png", records, describe(options))
+    if find_spec("matplotlib") is None:
+        plot_line = "for the curves as an image, install matplotlib: pip install 'roleml[plot]'"
+    else:
+        from roleml.cli.demo.plot import plot_metrics
+
+        plot_metrics(folder / "metrics.png", records, describe(options))
+        plot_line = f"plot: {folder / 'metrics.png'}"
     write(folder)
     seconds = sum(record.seconds for record in records)
     print(
@@ -132,7 +135,7 @@ def report(options: DemoOptions, folder: Path) -> None:
     )
     shown = (PAGE, "metrics.png")
     others = sorted(path.name for path in folder.glob("[!.]*") if path.name not in shown)
-    print(f"plot: {folder / 'metrics.png'}\nreport: {folder / PAGE}\nother files: {', '.join(others)}")
+    print(f"{plot_line}\nreport: {folder / PAGE}\nother files: {', '.join(others)}")
 
 
 def describe(options: DemoOptions) -> str:

@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, urlsplit
 from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
 from roleml.hosting.launch import BROKER_VARIABLE
+from roleml.shared.extras import training_packages_advice
 from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 
@@ -73,7 +74,7 @@ def run_hub(arguments: argparse.Namespace) -> int:
     from roleml.hub.at_hub import program
 
     if find_spec("numpy") is None:
-        raise CommandError("the server of each run needs NumPy: pip install 'roleml[numpy]'")
+        raise CommandError(f"the server of each run needs NumPy, but {training_packages_advice()}")
     options = _program_arguments(arguments)
     if arguments.systemd:
         return _print_unit("hub", options)
