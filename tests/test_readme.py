@@ -9,17 +9,18 @@ import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from roleml.cli.progress.live import SPARKS
+from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
-from roleml.messaging.rabbitmq.private.broker import MANAGEMENT_OFFSET
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import DEADLINE_S, wait_until
 from tests.broker.fixtures import vhost_on
@@ -27,7 +28,6 @@ from tests.broker.node import Node
 from tests.cli.test_broker_up import port_for_both
 from tests.manual import (
     DOCS,
-    code_blocks,
     command_lines,
     commands_to_run,
     prepare,
@@ -74,12 +74,10 @@ class Terminal:
         self._reader.start()
 
     def _read(self, master: int) -> None:
-        while True:
-            try:
-                self.text += os.read(master, 65536).decode("utf-8", "replace")
-            except OSError:  # all processes have closed it
-                os.close(master)
-                return
+        with suppress(OSError):  # Linux raises this when all processes have closed the terminal
+            while chunk := os.read(master, 65536):
+                self.text += chunk.decode("utf-8", "replace")
+        os.close(master)
 
     def wait_for(self, pattern: str) -> None:
         wait_until(lambda: re.search(pattern, self.text) or self._process.poll() is not None, DEADLINE_S)
@@ -89,6 +87,11 @@ class Terminal:
         """Interrupt the foreground program, and wait for its end."""
         os.killpg(self._process.pid, signal.SIGINT)
         return self._process.wait(DEADLINE_S)
+
+    def end(self) -> int:
+        """Wait for the end of the script and of its output, and return the exit code."""
+        self._reader.join()
+        return self._process.wait()
 
     def close(self) -> None:
         if self._process.poll() is None:
@@ -106,52 +109,41 @@ def copy_repository(folder: Path) -> Path:
 
 @pytest.mark.slow
 def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_path: Path) -> None:
-    """This test installs from the package index, as a newcomer does."""
+    """This test installs from the package index, as a newcomer does. test_release.py runs the first call."""
     clone = copy_repository(tmp_path / "clone")
     write_named_blocks(clone, README)
-    (clone / "page.py").write_text("\n".join(code_blocks(README, "python")), encoding="utf-8")
     demo, _ = commands("a fresh clone")
-    script = ["unset PYTHONPATH PYTHONDONTWRITEBYTECODE VENV VERSIONS", demo, "source .venv/bin/activate"]
-    script += ["python page.py", *commands_to_run(README)]
+    clean = "unset PYTHONPATH PYTHONDONTWRITEBYTECODE ROLEML_BROKER VENV VERSIONS ARGS MAKEFLAGS"
+    with closing(Terminal(clone, f"{clean}\n{demo}", PYTHON=sys.executable)) as terminal:
+        assert terminal.end() == 0, terminal.text[-3000:]
+    assert "round 30/30" in terminal.text
+    assert len(set(re.findall(f"[{SPARKS}]", terminal.text))) > 3, "the curve was not drawn"
+    assert "test accuracy 0.9" in terminal.text
+    assert "Traceback" not in terminal.text
+    (run,) = (clone / "runs").iterdir()
+    assert (run / "metrics.png").stat().st_size > 10_000
+    rounds = [json.loads(line) for line in (run / "metrics.jsonl").read_text("utf-8").splitlines()]
+    assert len(rounds) == 30
+    assert rounds[-1]["accuracy"] >= 0.95, "the accuracy that the README shows"
+
+    script = [clean, "source .venv/bin/activate"]
+    script += [re.sub(r"^roleml train .*", r"\g<0> --rounds 2", line) for line in commands_to_run(README)]
     # Without a broker, a site can only print its service. Its signing keys need the same package as a user's.
     script += ["roleml join --broker amqp://north@broker.example/study --systemd", "roleml key alice"]
-    said = type_in(clone, script, PYTHON=sys.executable)
-
+    said = type_in(clone, script)
     assert not list(clone.glob(".venv/lib/*/site-packages/torch"))
     assert f"ExecStart={clone}/.venv/" in said
-    (summary,) = code_blocks(README, "text")
-    shown = {*summary.splitlines(), *shown_output(README, "roleml simulate hello.yaml")}
-    assert shown - {"..."} <= set(said.splitlines()), said
+    assert set(shown_output(README, "roleml simulate hello.yaml")) <= set(said.splitlines()), said
     assert "epsilon 8 is spent" in said
 
 
 @pytest.fixture
-def tree(tmp_path: Path) -> Path:
-    """A copy of the repository, with a virtual environment that uses the installed packages."""
-    folder = copy_repository(tmp_path / "roleml")
-    programs = folder / ".venv" / "bin"
-    programs.mkdir(parents=True)
-    for name, command in {"python": "", "hatchling": "-m hatchling", "roleml": "-m roleml"}.items():
-        (programs / name).write_text(f'#!/bin/sh\nexec {sys.executable} {command} "$@"\n', encoding="utf-8")
-        (programs / name).chmod(0o755)
-    (folder / ".venv" / ".demo").touch()  # newer than pyproject.toml, so make installs nothing
-    return folder
-
-
-@pytest.fixture
-def data(tree: Path, broker_server: Server) -> Iterator[Path]:
+def data(tmp_path: Path, broker_server: Server) -> Iterator[Path]:
     """The data folder of the broker in the README. The broker is deleted after the test."""
     # A server with its own root directory cannot see files outside of it.
-    data = (
-        tree.parent / "data" if broker_server.root is None else broker_server.root / f"tmp/{tree.parent.name}"
-    )
+    data = tmp_path / "data" if broker_server.root is None else broker_server.root / f"tmp/{tmp_path.name}"
     yield data
-    subprocess.run(
-        [tree / ".venv" / "bin" / "roleml", "broker", "down", "--delete"],
-        env={**os.environ, "PYTHONPATH": str(tree), "XDG_DATA_HOME": str(data)},
-        check=True,
-        capture_output=True,
-    )
+    type_in(tmp_path, ["roleml broker down --delete"], XDG_DATA_HOME=str(data))
 
 
 def on_a_free_port(command: str, server: Server) -> str:
@@ -164,77 +156,53 @@ def on_a_free_port(command: str, server: Server) -> str:
 
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
-def test_the_commands_of_the_pages_that_need_a_broker_run(
+def test_the_commands_of_the_readme_and_the_manual_run_on_a_private_broker(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
-    prepare(tmp_path, DOCS / "deploy/processes.md")
-    up, simulate, down = command_lines(DOCS / "deploy/processes.md", with_broker=True)[:3]
-    script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', simulate]
+    """The pages share one broker and one long demo, since both are slow to start."""
+    prepare(tmp_path, README)
+    up, hello, long_demo, down = commands("on RabbitMQ")
+    manual_up, simulate, manual_down = command_lines(DOCS / "deploy/processes.md", with_broker=True)[:3]
+    assert (manual_up, manual_down) == (up, down)
+    script = [on_a_free_port(up, broker_server), 'echo "URL $ROLEML_BROKER"', hello, simulate]
     said = type_in(tmp_path, script, XDG_DATA_HOME=str(data))
+    assert shown_output(README, "roleml simulate hello.yaml")[0] in said
     assert "round 15/15" in said
     (url,) = re.findall(r"^URL (amqp://\S+)", said, re.MULTILINE)
+    ((address, user, password),) = re.findall(r"management: http://(\S+), user (\S+), password (\S+)", said)
 
-    with Program(tmp_path, "roleml", "demo", "--broker", url, "--rounds", "100000") as demo:
-        demo.line_with("round ")
-        said = type_in(
-            tmp_path, command_lines(DOCS / "deploy/monitoring.md", with_broker=True), ROLEML_BROKER=url
-        )
-    assert re.search(r"client1/trainer +READY", said), said
-    assert (tmp_path / "runs" / "live" / "record.jsonl").stat().st_size > 0
-
-    # this broker's administrator instead of the reader's
-    pages = re.search(r"amqp://(\w+):(\S+)@([\w.]+):(\d+)", url)
-    assert pages is not None
-    user, password, host, port = pages.groups()
-    lines = [
-        line.replace("=...", f"={password}").replace(
-            "admin@localhost:15672", f"{user}@{host}:{int(port) + MANAGEMENT_OFFSET}"
-        )
-        for line in commands_to_run(DOCS / "deploy/security.md")
-    ]
-    assert not any("localhost" in line for line in lines)
-    assert "users in vhost 'app'" in type_in(tmp_path, lines)
-    assert len((tmp_path / "pickle.key").read_text(encoding="utf-8").strip()) == 64
-    type_in(tmp_path, [down], XDG_DATA_HOME=str(data))
-
-
-@pytest.mark.broker
-def test_the_commands_show_a_curve_and_then_the_run_on_the_management_pages(
-    tree: Path, data: Path, broker_server: Server
-) -> None:
-    write_named_blocks(tree, README)
-    demo, _ = commands("a fresh clone")
-    up, hello, long_demo, _ = commands("on RabbitMQ")
-    activate = f'export PATH="{tree}/.venv/bin:$PATH"'
-    script = [demo, "echo; echo step two", activate, on_a_free_port(up, broker_server), hello]
-    script += ["echo step three", long_demo]
-    terminal = Terminal(tree, "\n".join(script), PYTHONPATH=str(tree), XDG_DATA_HOME=str(data))
-    try:
-        terminal.wait_for("step two")
-        live = terminal.text
-        assert "round 30/30" in live
-        assert len(set(re.findall(f"[{SPARKS}]", live))) > 3, "the curve was not drawn"
-        assert "test accuracy 0.9" in live
-        (run,) = (tree / "runs").iterdir()
-        assert (run / "metrics.png").stat().st_size > 10_000
-        rounds = [json.loads(line) for line in (run / "metrics.jsonl").read_text("utf-8").splitlines()]
-        assert len(rounds) == 30
-        assert rounds[-1]["accuracy"] >= 0.95, "the accuracy that the README shows"
-
-        terminal.wait_for("management: ")
-        terminal.wait_for("step three")
-        assert shown_output(README, "roleml simulate hello.yaml")[0] in terminal.text
-        pages = re.search(r"management: http://(\S+), user (\S+), password (\S+)", terminal.text)
-        assert pages is not None
-        api = ManagementAPI(f"http://{pages[2]}:{pages[3]}@{pages[1]}")
+    # The demo has no warm start, so that Ctrl-C reaches all its processes, as on a real terminal.
+    path = os.pathsep.join([sysconfig.get_path("scripts"), os.environ["PATH"]])
+    terminal = Terminal(tmp_path, long_demo, PATH=path, PYTHONPATH=str(ROOT), ROLEML_BROKER=url)
+    with closing(terminal):
         terminal.wait_for(r"round ([2-9]|\d\d+)/5000")  # the display leaves out rounds that are fast
+        follow_the_page_on_monitoring(tmp_path, url)
+        api = ManagementAPI(f"http://{user}:{password}@{address}")
         wait_until(lambda: {name.split()[0] for name in connections(api)} >= ACTORS, DEADLINE_S)
         queues = {queue["name"] for queue in api.get("queues")}
         assert {f"q.client{number}.trainer.tasks" for number in range(1, 6)} <= queues
         wait_until(lambda: any(rate > 0 for rate in rates(api)), DEADLINE_S)
         assert terminal.press_ctrl_c() in (130, -signal.SIGINT)
-    finally:
-        terminal.close()
+
+    follow_the_page_on_security(tmp_path, f"{user}@{address}", password)
+    type_in(tmp_path, [down], XDG_DATA_HOME=str(data))
+
+
+def follow_the_page_on_monitoring(folder: Path, url: str) -> None:
+    said = type_in(folder, command_lines(DOCS / "deploy/monitoring.md", with_broker=True), ROLEML_BROKER=url)
+    assert re.search(r"client1/trainer +READY", said), said
+    assert (folder / "runs" / "live" / "record.jsonl").stat().st_size > 0
+
+
+def follow_the_page_on_security(folder: Path, administrator: str, password: str) -> None:
+    """Run the page's commands as `administrator`, which has the form `user@host:port`."""
+    lines = [
+        line.replace("=...", f"={password}").replace("admin@localhost:15672", administrator)
+        for line in commands_to_run(DOCS / "deploy/security.md")
+    ]
+    assert not any("localhost" in line for line in lines)
+    assert "users in vhost 'app'" in type_in(folder, lines)
+    assert len((folder / "pickle.key").read_text(encoding="utf-8").strip()) == 64
 
 
 def broker_commands(page: str) -> list[str]:
@@ -275,6 +243,7 @@ def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broke
 
 
 @pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
 def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, broker_url: str) -> None:
     shutil.copytree(ROOT / "examples" / "tour", tmp_path / "examples" / "tour")
     roles = tmp_path / "examples" / "tour" / "tour.py"
@@ -295,6 +264,57 @@ def managed_url(managed_node: Node) -> Iterator[str]:
     """The URL of a new vhost on a private broker, which stands for that of `broker up --management`."""
     with vhost_on(managed_node) as vhost:
         yield managed_node.url(vhost=vhost)
+
+
+def start(stack: ExitStack, folder: Path, command: str) -> Program:
+    """Start a command that needs its own terminal. It runs until the stack is closed."""
+    program = stack.enter_context(Program(folder, *command.split()))
+    stack.callback(program.end)
+    stack.callback(program.terminate)  # unlike a kill, this also ends the processes of its runs
+    return program
+
+
+def wait_for_offer(site: Path, number: int) -> None:
+    record = SiteRecord(site / f"roleml-{site.name}")
+    wait_until(lambda: number in [run.number for run in record.runs()], DEADLINE_S)
+
+
+@pytest.mark.broker
+@pytest.mark.usefixtures("warm_starts")
+def test_the_readme_trains_its_own_model_at_two_sites(
+    tmp_path: Path, managed_node: Node, managed_url: str
+) -> None:
+    laptop = tmp_path / "laptop"
+    laptop.mkdir()
+    write_named_blocks(laptop, README)
+    lines = [line for line in command_lines(README, with_broker=True) if line not in commands("on RabbitMQ")]
+    key, init, trust, hub, join, *approvals = lines
+    private_broker = f"--broker '{managed_url}' --management http://127.0.0.1:{managed_node.management_port}"
+    init, replaced = re.subn(r"--broker \S+", private_broker, init)
+    assert replaced == 1
+    type_in(laptop, [key, init, trust])
+
+    sites = [tmp_path / "north", tmp_path / "south"]
+    for site in sites:
+        site.mkdir()
+        shutil.move(laptop / f"study/{site.name}.invitation", site)
+        shutil.copy(ROOT / f"examples/standing/{site.name}/patients.csv", site)
+
+    with ExitStack() as stack:
+        start(stack, laptop, hub)
+        programs = [start(stack, site, join.replace("north", site.name)) for site in sites]
+        for program in programs:
+            program.line_with("fingerprint")
+        call = start(stack, laptop, "at_sites")
+        call.line_with("run 1")
+        for number, approve in enumerate(approvals, start=1):
+            for site in sites:
+                wait_for_offer(site, number)
+                type_in(site, [approve.replace("north", site.name)])
+        assert call.end() == 0, call.text
+
+    (file,) = laptop.glob("runs/*/run.json")
+    assert json.loads(file.read_text("utf-8"))["result"]["clients.test_accuracy"] > 0.8, call.text
 
 
 @pytest.mark.broker
@@ -319,16 +339,12 @@ def test_the_tutorial_trains_its_model_at_two_sites(
             (laptop / name).rename(site / name)
 
     with ExitStack() as stack:
-        programs = []
-        for folder, command in ((laptop, hub), (north, join_north), (south, join_south)):
-            program = stack.enter_context(Program(folder, *command.split()))
-            stack.callback(program.end)
-            stack.callback(program.terminate)  # unlike a kill, this also ends the processes of its runs
-            programs.append(program)
-        for program in programs[1:]:
+        start(stack, laptop, hub)
+        sites = [start(stack, north, join_north), start(stack, south, join_south)]
+        for program in sites:
             program.line_with("stands by")
         type_in(laptop, [login, submit])
-        for program in programs[1:]:
+        for program in sites:
             program.line_with("approv")
         assert "network.Net" in type_in(north, [read, approve_north])
         type_in(south, [approve_south])
