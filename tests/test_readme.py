@@ -281,7 +281,7 @@ def wait_for_offer(site: Path, number: int) -> None:
 
 @pytest.mark.broker
 @pytest.mark.usefixtures("warm_starts")
-def test_the_readme_trains_its_own_model_at_two_sites(
+def test_the_readme_trains_a_signed_model_at_two_sites(
     tmp_path: Path, managed_node: Node, managed_url: str
 ) -> None:
     laptop = tmp_path / "laptop"

@@ -169,6 +169,11 @@ def installed_packages(python: Path) -> set[str]:
     return {canonicalize_name(record.name.partition("-")[0]) for record in records}
 
 
+def file_hashes(distribution: importlib.metadata.Distribution) -> set[str]:
+    """Return the path, hash and size of each of RoleML's files, as lines of the distribution's record."""
+    return {line for line in distribution.read_text("RECORD").splitlines() if line.startswith("roleml/")}
+
+
 def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_path: Path) -> None:
     run("make", "release", f"BIN={Path(sys.executable).parent}", f"DIST={tmp_path}", folder=ROOT)
     (wheel,) = tmp_path.glob("*.whl")
@@ -188,6 +193,10 @@ def test_a_release_works_with_only_the_runtime_and_trains_without_extras(tmp_pat
     work.mkdir()
     try_the_runtime_alone(python, tmp_path / f"roleml-{version}", work)
 
-    pip(python, "install", "--force-reinstall", wheel, folder=work)
+    # pip adds the wheel's dependencies. It keeps RoleML's installed files, so these must be the wheel's.
+    pip(python, "install", wheel, folder=work)
+    (packages,) = tmp_path.glob("empty/lib/*/site-packages")
+    (installed,) = importlib.metadata.distributions(name="roleml", path=[str(packages)])
+    assert file_hashes(installed) == file_hashes(distribution)
     assert run(python.with_name("roleml"), "--version", folder=work).startswith(f"roleml {version}")
     try_the_first_examples(python, work)
