@@ -3,7 +3,7 @@
 #   brokers/make-env.sh                          once: write random passwords into .env
 #   docker compose up --build                    results/ gets summary.json, record.jsonl and model.npz
 #   docker compose up -d --scale client=10       more clients, even during the run
-#   docker compose up -d --build hub device ui   instead: devices that stand by for submitted runs
+#   docker compose up -d --build hub device ui   instead: sites that stand by for submitted runs
 #   docker compose down -v                       stop, and delete the broker's data
 #
 # The management pages are at http://127.0.0.1:15672; user and password are in .env. See docs/deploy/processes.md.
@@ -98,7 +98,7 @@ services:
       server: {condition: service_healthy}
     restart: "no"
 
-  # Standing devices. The profile keeps them out of a plain `docker compose up`. Each container has a volume with
+  # A hub and its sites. The profile keeps them out of a plain `docker compose up`. Each container has a volume with
   # its own invitation, and so its own broker user. Only `invite` has the administrator's password.
   invite:
     <<: *actor
@@ -136,7 +136,7 @@ services:
     healthcheck: *in-service
     restart: unless-stopped
 
-  # A device reads its table in /data. Its volume keeps its signing key, its record and its checkpoints.
+  # A site reads its table in /data. Its volume keeps its signing key, its record and its checkpoints.
   north: &device
     <<: *standing
     command: [join, north.invitation, --data, /data/patients.csv, --ready-file, /tmp/ready]
@@ -160,7 +160,7 @@ services:
       - ./examples/standing/west:/data:ro
       - west-data:/home/roleml
 
-  # A name for all devices, without a container of its own.
+  # A name for all sites, without a container of its own.
   device:
     <<: *actor
     profiles: [hub]

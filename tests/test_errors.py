@@ -129,7 +129,7 @@ NOT_SEEN = {
     "UnreadableError": "an image file is named, left out and counted",
     "MissingDataError": "a site turns it into the text of its refusal",
     "ProxyError": "the cause of a MsgConnectionError, which has its text and its advice",
-    "NoSampleError": "`roleml submit` asks the devices for the schema",
+    "NoSampleError": "`roleml submit` asks the sites for the schema",
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",

@@ -1,4 +1,4 @@
-# A training on the invented patients that only the devices have: `roleml submit diagnosis.yaml --watch`.
+# A training on the invented patients that only the sites have: `roleml submit diagnosis.yaml --watch`.
 federated:
   model: mlp
   data: patients

@@ -1,5 +1,5 @@
-# The devices as peers, without a server: `roleml submit gossip.yaml --watch`. Peers show each other their
-# models, so devices with the safe rules of clinic.yaml refuse this run.
+# The sites as peers, without a server: `roleml submit gossip.yaml --watch`. Peers show each other their
+# models, so sites with the safe rules of clinic.yaml refuse this run.
 federated:
   model: mlp
   data: patients

@@ -1,4 +1,4 @@
-# Three devices, each with a third of the digits: `roleml simulate study.yaml`, or `roleml submit study.yaml`.
+# Three sites, each with a third of the digits: `roleml simulate study.yaml`, or `roleml submit study.yaml`.
 profiles: [{name: server}, {name: client, count: 3}]
 roles:
   client.*:

@@ -1,4 +1,4 @@
-"""`roleml runs`: lists the runs of a folder, of a hub, or of a standing device."""
+"""`roleml runs`: lists the runs of a folder, of a hub, or of a site."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from roleml.shared.usage import CommandError
 DESCRIPTION = """\
 List the recorded runs in and below a folder, the newest last: state, rounds, best metric, and the settings
 that differ. 'roleml report', 'compare' and 'logs' take the id of a run, its folder, or the word 'last'.
-With --broker, list the runs that you have submitted to a hub. For the file or the folder of a standing
-device, list its record: who ran what on which data, and the runs that wait for its owner's approval."""
+With --broker, list the runs that you have submitted to a hub. For the file or the folder of a site,
+list its record: who ran what on which data, and the runs that wait for its owner's approval."""
 
 
 def register(commands: Any) -> None:
@@ -41,8 +41,8 @@ def register(commands: Any) -> None:
         action="store_true",
         help="print all about each run as JSON: settings, code, versions, result",
     )
-    add("--record", action="store_true", help="list each event in the record of a device or a hub")
-    add("--all", action="store_true", help="list all runs of a device in full, and not only the recent ones")
+    add("--record", action="store_true", help="list each event in the record of a site or a hub")
+    add("--all", action="store_true", help="list all runs of a site in full, and not only the recent ones")
     owner.add_decisions(add)
     add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")
     add_login(parser)
@@ -70,7 +70,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         print(table(runs) if runs else "there are no runs yet; 'roleml simulate CONFIG' records one")
         for file in devices:
-            say(f"the runs of a standing device: roleml runs {file.parent}")
+            say(f"the runs of a site: roleml runs {file.parent}")
     return 0
 
 
@@ -83,7 +83,7 @@ def _require_one_action(arguments: argparse.Namespace) -> None:
 
 
 def _owner_flag(arguments: argparse.Namespace) -> str:
-    """Return the given flag that only a device's owner uses, or an empty text."""
+    """Return the given flag that only a site's owner uses, or an empty text."""
     return next((flag for key, flag in owner.DECISIONS.items() if getattr(arguments, key) is not None), "")
 
 
@@ -92,7 +92,7 @@ def _at_hub(arguments: argparse.Namespace) -> int:
     flag = _owner_flag(arguments)
     if flag or (arguments.delete is not None and arguments.folder != "."):
         raise CommandError(
-            f"{flag or '--approve'} is for the folder of a device, and --delete for a hub; "
+            f"{flag or '--approve'} is for the folder of a site, and --delete for a hub; "
             "remove the other arguments"
         )
     return list_runs(arguments)

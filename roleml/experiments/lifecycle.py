@@ -2,11 +2,11 @@
 
 1. `validation.py` refuses wrong options.
 2. `open_run` creates or continues the folder. On this machine, `begin_run` decides which of the two.
-3. The caller executes the actors: in a simulation, in processes, or on standing devices.
+3. The caller executes the actors: in a simulation, in processes, or on sites.
 4. `end_run` stores the result and the description of the model: see `saved_model.py`.
 
 `as_run` takes all steps for a run on this machine. The hub calls steps 2 and 4 itself, because the submitter
-has validated the run, and each device has its own checkpoints.
+has validated the run, and each site has its own checkpoints.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ logger = logging.getLogger("roleml.federated")
 
 #: A cohort of this size is large enough for every merger and step.
 _LARGE_COHORT = 100
-#: the largest number of devices that a check assumes
+#: the largest number of sites that a check assumes
 _MOST_DEVICES = 1000
 
 
@@ -140,11 +140,11 @@ def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes
 
 
 def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None) -> Experiment:
-    """Check the generated roles and the model of a run for real devices, and return it marked as valid.
+    """Check the generated roles and the model of a run for real sites, and return it marked as valid.
 
     Call it within `blaming_options`, which raises ConfigError for mistakes.
 
-    The number of devices is not known yet, so an option is only refused if more devices would not help.
+    The number of sites is not known yet, so an option is only refused if more sites would not help.
     `sample` has the submitter's data, if there are any.
     """
     from roleml.experiments.checks.trial import model_warnings, try_model_on_cpu

@@ -110,7 +110,7 @@ def description_in(folder: Path) -> dict[str, Any]:
     has_weights = any(folder.glob("model.*"))
     from_config = None
     if (has_weights or run.state == "complete") and (folder / CONFIG).exists():
-        with reading(folder / CONFIG):  # a run of standing devices has its schema there
+        with reading(folder / CONFIG):  # a run at a hub has its schema there
             from_config = described(load_yaml(folder / CONFIG), read=False)
     if from_config is None and run.state != "complete":
         reason = f" ({run.reason.splitlines()[0]})" if run.reason else ""

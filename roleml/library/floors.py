@@ -1,6 +1,6 @@
 """The floors of a site, as the library keeps them in the process of a submitted run.
 
-A standing device derives them from its rules. They come from a file that the environment names, so they also
+A site derives them from its rules. They come from a file that the environment names, so they also
 hold in a script's process, and no message can change them. The hub derives its own from the rules that
 the run's sites have published. Anywhere else, there are none.
 """

@@ -51,7 +51,7 @@ NOTES = "notes.json"
 PAGE = "report.html"
 #: the console output of a run in a sweep
 LOG = "run.log"
-#: the records of all runs, in the folders of a hub and of a standing device
+#: the records of all runs, in the folders of a hub and of a site
 HUB_RECORD = "hub-record.jsonl"
 SITE_RECORD = "site-record.jsonl"
 #: the programs that can get a copy of a run

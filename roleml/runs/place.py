@@ -8,7 +8,7 @@ from typing import Any
 from roleml.runs.input_files import DATA_CHECKSUM
 from roleml.runs.run import Run
 
-#: the keys in the details of a submitted run for its number, owner and devices, and for each site's checksum
+#: the keys in the details of a submitted run for its number, owner and sites, and for each site's checksum
 AT_HUB = "hub"
 SITE_CHECKSUMS = "data_checksums"
 #: the key for the names of the data sets that each site has read; "*" stands for its data for all runs
@@ -20,7 +20,7 @@ _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 
 
 def place_of(run: Run | None) -> str:
-    """Return "hub" for a run that was submitted to a hub with real devices, and "local" for any other."""
+    """Return "hub" for a run that was submitted to a hub with real sites, and "local" for any other."""
     if run is not None and AT_HUB in run.details:
         return "hub"
     return "local"
@@ -45,7 +45,7 @@ def with_places(runs: Sequence[Run | None], settings: Sequence[Any]) -> list[Any
 
 
 def sites_with_other_data(runs: Sequence[Run]) -> list[str]:
-    """Return the names of the devices whose data checksum is not the same in all of these runs at a hub."""
+    """Return the names of the sites whose data checksum is not the same in all of these runs at a hub."""
     checksums = {pair for run in runs for pair in run.details.get(SITE_CHECKSUMS, {}).items()}
     sites = [site for site, _ in checksums]
     return sorted({site for site in sites if sites.count(site) > 1})

@@ -134,6 +134,12 @@ def test_the_help_lists_each_command_once_and_those_for_beginners_first(
     assert listed[:2] == ["demo", "train"]
 
 
+def test_no_help_calls_a_site_a_standing_device() -> None:
+    for each in parsers(parser()):
+        each.add_all_flags()
+        assert not re.search(r"standing\s+(device|site)", each.format_help(), re.IGNORECASE), each.prog
+
+
 def test_each_help_fits_a_terminal_and_breaks_no_word(monkeypatch: pytest.MonkeyPatch) -> None:
     for each in parsers(parser()):
         each.add_all_flags()

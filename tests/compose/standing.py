@@ -1,6 +1,6 @@
 """The scenario of `tests.hub.scenario` in containers: `make compose`. It needs Docker with Compose v2.
 
-The services are those of docker-compose.yml, but each device has its own container, folder and broker user.
+The services are those of docker-compose.yml, but each site has its own container, folder and broker user.
 The project has its own name and free ports, and is removed at the end.
 """
 

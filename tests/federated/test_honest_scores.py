@@ -74,7 +74,7 @@ def test_devices_get_both_options_but_cannot_be_held_out():
     config = complete({"federated": section}, Path(), schema={})
     given = config["roles"]["client.*"]["trainer"]["impl"]["dataset"]["constructor_args"]
     assert given == {"source": "t.csv", "group": "patient", "time_column": "day"}
-    with pytest.raises(ConfigError, match="each device both trains and tests"):
+    with pytest.raises(ConfigError, match="each site both trains and tests"):
         complete({"federated": section | {"group": "site"}}, Path(), schema={})
 
 

@@ -1,4 +1,4 @@
-"""Five runs on ten devices, with many faults. It runs on processes (test_runs.py), and on containers."""
+"""Five runs on ten sites, with many faults. It runs on processes (test_runs.py), and on containers."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from roleml.runs.run import Run
 from tests.hub.world import World, alone, at_gate, study, weights_in, write
 
 DEVICES = [f"lab{number}" for number in range(10)]
-#: the devices that lose their connection
+#: the sites that lose their connection
 CUT = ("lab5", "lab7")
 
 
 class Line(Protocol):
-    """The connection of the devices in `CUT`."""
+    """The connection of the sites in `CUT`."""
 
     def cut(self) -> None: ...
     def mend(self) -> None: ...
@@ -56,7 +56,7 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     for file in (stopped, killed, cut, forgot):
         file.with_suffix(".gate").touch()
     world.start_all("hub", *DEVICES)
-    yield "the hub and ten devices stand by"
+    yield "the hub and ten sites stand by"
 
     owners = {stopped: "alice", killed: "bob", cut: "alice", forgot: "bob"}
     number = {file: world.submit(file, user) for file, user in owners.items()}
@@ -88,7 +88,7 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     line.cut()
     world.seen(number[cut], lambda view: "offline" in view.waiting.get("lab5", ""))
     world.seen(number[forgot], lambda view: "offline" in view.waiting.get("lab7", ""), "bob")
-    yield "two devices have lost their connection"
+    yield "two sites have lost their connection"
 
     world.end("hub")
     world.end("lab7")
@@ -99,7 +99,7 @@ def five_runs(world: World, line: Line, queues: Callable[[], list[str]]) -> Iter
     world.start_all("hub")
     line.mend()
     world.start_all("lab7")
-    yield "the hub was killed and is back; so are the devices, one without its memory"
+    yield "the hub was killed and is back; so are the sites, one without its memory"
 
     results = {file: world.result(number[file], owners[file]) for file in (killed, cut, forgot, queued)}
     assert world.ended(number[stopped]).state == "stopped"

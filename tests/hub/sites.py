@@ -1,4 +1,4 @@
-"""The processes of submitted runs as threads of the test, with a tap on all that the devices send."""
+"""The processes of submitted runs as threads of the test, with a tap on all that the sites send."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def network_run(**options: Any) -> dict[str, Any]:
 
 
 def commanded(role: str, *commands: str, constructor: str = "data", **reading: Any) -> dict[str, Any]:
-    """Return a run in which the submitter calls the channels of the devices."""
+    """Return a run in which the submitter calls the channels of the sites."""
     dataset = {"constructor": constructor, "constructor_args": {"source": "patients", **reading}}
     model = (
         {} if constructor == "columns" else {"model": {"class": "mlp", "constructor_args": {"n_features": 1}}}
@@ -107,9 +107,9 @@ def commanded(role: str, *commands: str, constructor: str = "data", **reading: A
 
 @dataclass
 class Seen:
-    """All that has left the devices in one run."""
+    """All that has left the sites in one run."""
 
-    #: the refusals and the errors of the devices' processes
+    #: the refusals and the errors of the sites' processes
     reasons: list[str] = field(default_factory=list)
     #: the decoded bodies of their messages, and those that they have received
     sent: list[Any] = field(default_factory=list)
@@ -122,11 +122,11 @@ class Seen:
 
 
 class Sites:
-    """Devices with the same rules. Each has the table `NAME.csv` of the folder as `patients`."""
+    """Sites with the same rules. Each has the table `NAME.csv` of the folder as `patients`."""
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch, *names: str, keys: bool = True) -> None:
         self.folder, self.names, self._patch, self._number = folder, names, patch, 0
-        #: with a secret, the devices tell the checksums of their data
+        #: with a secret, the sites tell the checksums of their data
         self.secret = ""
         patch.setenv(floors.FLOORS, "")
         patch.setattr(floors, "_payer", None)
@@ -143,7 +143,7 @@ class Sites:
         return read_settings(DeviceSettings, self.folder / f"{name}.yaml")
 
     def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
-        """Make a run. Without `judges`, the devices start it unchecked, so that only their floors hold."""
+        """Make a run. Without `judges`, the sites start it unchecked, so that only their floors hold."""
         os.environ[floors.FLOORS], self._number = "", self._number + 1
         logged_warnings.clear()  # a real run has new processes
         submission = study
@@ -163,11 +163,11 @@ class Sites:
         for name in ("_source_cache", "_data_cache"):
             self._patch.setattr(data, name, Cache())
         parts = [self._process(each, run, submission) for each in machines.values()]
-        if (last := floors.floors()).columns:  # threads share the floors, which name the last device's table
+        if (last := floors.floors()).columns:  # threads share the floors, which name the last site's table
             columns = [{**rule, "path": str(self.folder)} for rule in last.columns]
             floors.impose(replace(last, columns=columns), self.folder / "floors.json")
         with contextlib.ExitStack() as stack:
-            if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each device tries
+            if all([self._start(part, stack) for part in parts]):  # noqa: C419  # each site tries
                 least = {name: each.least_rows for name, each in machines.items() if each.least_rows > 1}
                 run = replace(run, min_counts=least)
                 hub = self._process(replace(DeviceSettings(), name=HUB), run, submission)

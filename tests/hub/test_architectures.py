@@ -1,4 +1,4 @@
-"""Architectures on standing devices, without a signature."""
+"""Architectures on sites, without a signature."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def architecture(name: str, **options: Any) -> dict[str, Any]:
 
 @pytest.fixture(autouse=True)
 def hub_without_floors(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In `Sites`, the hub's aggregators are threads, which would see the floors of the devices."""
+    """In `Sites`, the hub's aggregators are threads, which would see the floors of the sites."""
 
     def sender(role: Any) -> Sender:
         (made := Sender(role)).required.clear()
@@ -191,7 +191,7 @@ def test_peers_that_protect_their_records_pay_for_it(
     run = study(**gossip, **model, schema=public, epsilon=2, of="records", batch_size=400, rounds=1)
     seen = sites.run(run, {"epsilon": 9})
     assert (seen.reasons, seen.error) == ([], "")
-    assert Ledger(tmp_path / NAMES[1]).charges()  # threads share the payer of the last device
+    assert Ledger(tmp_path / NAMES[1]).charges()  # threads share the payer of the last site
 
 
 @pytest.mark.parametrize("name", ["gossip", "local", "async"])
@@ -213,8 +213,8 @@ def test_a_device_with_keys_sends_no_model_of_its_own(
         (architecture("hierarchy", aggregators={"a": ["oslo"]}), "riga", [], "it is in no group"),
         (architecture("hierarchy", aggregators=BY_LABEL), "riga", [], "in the groups of aggregator-east and"),
         (architecture("hierarchy", aggregators={"a": ["oslo"], "b": ["rigga"]}), HUB, ["oslo"],
-         "aggregator-b needs 1 device, and has 0"),
-        ({"architecture": "hierarchy", **SUM}, HUB, NAMES[:3], "aggregator1 needs 2 devices, and has 1"),
+         "aggregator-b needs 1 site, and has 0"),
+        ({"architecture": "hierarchy", **SUM}, HUB, NAMES[:3], "aggregator1 needs 2 sites, and has 1"),
         (architecture("gossip", graph=[["oslo", "cork"]]), "riga", [], "no edge"),
         (architecture("gossip", graph=[["a", "b"], ["b", "c"]]), HUB, ["a", "c"], "no path from a to c"),
         (architecture("gossip", graph="torus"), HUB, NAMES[:3], "3 peers do not fill rows and columns"),
@@ -235,5 +235,5 @@ def test_a_run_needs_the_devices_of_its_architecture_and_none_has_all_data(tmp_p
     write_tables(tmp_path)
     file = write(tmp_path / "study.yaml", study(**architecture("hierarchy", aggregators=3), **SUM))
     assert [read_submission(file, at_least=n).study.fleet.at_least for n in (None, 2, 9)] == [6, 6, 9]
-    with pytest.raises(ConfigError, match="standing devices keep theirs"):
+    with pytest.raises(ConfigError, match="sites keep theirs"):
         read_submission(write(file, study(architecture="pooled")))

@@ -128,7 +128,7 @@ def test_a_run_for_an_offline_hub_is_stored_and_cannot_be_watched(
         ({"experiment": {}}, [], "study.yaml does not say when the run ends"),
         ({"fleet": {"actors": "x"}}, [], "no actor matches x"),
         ({"fleet": {"share": "perhaps"}}, [], "fleet.share"),
-        ({}, ["--at-least", "3"], "'at_least' is 3, but only 2 actors run on devices"),
+        ({}, ["--at-least", "3"], "'at_least' is 3, but only 2 actors run on sites"),
     ],
 )
 def test_a_run_that_cannot_work_on_devices_is_not_sent(
@@ -150,11 +150,11 @@ def test_watch_prints_each_change_once_and_then_the_result(
     lines = capsys.readouterr().err.splitlines()
     assert lines[:6] == [
         "queued",
-        "running  round 1/2  1 of 1 device  0:00",
+        "running  round 1/2  1 of 1 site  0:00",
         "the hub is offline; the run continues when it is back",
-        "running  round 1/2  0 of 1 device  0:00",
+        "running  round 1/2  0 of 1 site  0:00",
         "  waiting for north (offline)",
-        "finished  round 2/2  1 of 1 device  0:00",
+        "finished  round 2/2  1 of 1 site  0:00",
     ]
     assert lines[-3].endswith(": accuracy 0.75")
     assert lines[-2:] == ["  warning: late", "its results: roleml fetch 7"]
@@ -168,10 +168,10 @@ def test_watch_does_not_repeat_a_remark_in_each_round(
     hub.states = [first, replace(first, position="round 2/2"), FINISHED]
     assert main(["watch", "7"]) == 0
     assert capsys.readouterr().err.splitlines()[:4] == [
-        "running  round 1/2  1 of 1 device  0:00",
+        "running  round 1/2  1 of 1 site  0:00",
         "  running: it went on without west",
-        "running  round 2/2  1 of 1 device  0:00",
-        "finished  round 2/2  1 of 1 device  0:00",
+        "running  round 2/2  1 of 1 site  0:00",
+        "finished  round 2/2  1 of 1 site  0:00",
     ]
 
 
@@ -262,7 +262,7 @@ def ask(site: HubPageServer, path: str, method: str = "GET") -> tuple[int, Any, 
 @pytest.mark.parametrize(
     ("state", "path", "status", "text", "live"),
     [
-        (RUNNING, "", 200, "<b>1 of 1</b>devices online", True),
+        (RUNNING, "", 200, "<b>1 of 1</b>sites online", True),
         (RUNNING, "/guessed/", 404, "not found", False),
         (RUNNING, "other", 404, "not found", False),
         (RUNNING, "runs/7/stop", 200, "Stop run 7?", False),
@@ -341,7 +341,7 @@ def test_submit_first_studies_the_devices_within_their_rules(
         ({}, "finished", "free", ""),
         ({"target": None}, "finished", "busy", ""),
         ({}, "refused", "free", "the study has not finished"),
-        ({}, "finished", "offline", "too few devices are online"),
+        ({}, "finished", "offline", "too few sites are online"),
         ({"epsilon": 2}, "finished", "free", "a study has no noise"),
     ],
 )
@@ -415,13 +415,13 @@ def test_a_failed_site_is_named_in_the_summary_and_not_in_each_round(
     (hub.folder / "outcome.json").write_text(json.dumps({"result": run.result, "warnings": warnings}))
     logs = [LogLine(1.0, "server", "WARNING", "roleml", text).to_json() + "\n" for text in warnings]
     (hub.folder / "logs.jsonl").write_text("".join(logs))
-    asked = replace(QUEUED, reason="the devices are being asked")
+    asked = replace(QUEUED, reason="the sites are being asked")
     ended = replace(FINISHED, hosts=hosts, failures={"west": cause}, refusals={"south": "its owner said so"})
     hub.states = [asked, replace(asked, present=1), replace(ended, waiting={"north": "stopping"})]
     assert main(["watch", "7"]) == 0
     printed = " ".join(capsys.readouterr().err.split())
     for text in (
-        "the devices are being asked",
+        "the sites are being asked",
         "continues without west",
         "north used 'scans' south used 'scans', but left the run: its owner said so",
         f"west used 'scans', but failed in every round: {cause}",

@@ -1,4 +1,4 @@
-"""A hub and its devices as processes, each with its own broker user, and studies for them."""
+"""A hub and its sites as processes, each with its own broker user, and studies for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The last release reads the files that a hub and its devices write today."""
+"""The last release reads the files that a hub and its sites write today."""
 
 from __future__ import annotations
 

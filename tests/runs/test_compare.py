@@ -135,7 +135,7 @@ def test_a_mean_of_runs_on_different_devices_has_a_warning(tmp_path: Path, secon
         )
         folder = record(tmp_path / str(seed), {"accuracy": [seed]}, config(0.1, seed))
         runs.append(replace(read_run(folder), run=described))
-    warning = "the runs r0, r1 are in one mean, but had different devices"
+    warning = "the runs r0, r1 are in one mean, but had different sites"
     assert compare(runs).warnings == ([] if second == "north" else [warning])
 
 

@@ -27,7 +27,7 @@ class Members:
 
     actors: tuple[str, ...]
     broker: str | None
-    #: a hub, with its devices and users
+    #: a hub, with its sites and users
     standing: tuple[str, ...] = ()
     #: the actors that are known not to be clients
     without_data: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ def read_members(files: Sequence[Path]) -> Members:
     documents = {file: _load(file) for file in files}
     has_hub = any(_of_hub(document, file) for file, (document, _) in documents.items())
     for file, (document, marks) in documents.items():
-        if is_short(document) and not has_hub:  # at a hub, its clients are the devices
+        if is_short(document) and not has_hub:  # at a hub, its clients are the sites
             document = _completed(document, file, marks)
             servers += _SERVERS
         if of_hub := _of_hub(document, file):
@@ -91,7 +91,7 @@ def _completed(document: Any, file: Path, marks: Marks) -> Any:
     try:
         return complete(document, file.absolute().parent, marks)
     except ConfigError as error:
-        hint = "If this run is for standing devices, name the file of their hub instead"
+        hint = "If this run is for real sites, name the file of their hub instead"
         raise CommandError(f"{error}\n  {hint}", of=error) from error
 
 

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 
 DESCRIPTION = """\
-Check configurations of actors, lists of actors, run configurations, and the files of hubs and standing
-devices. All errors are listed at once, with file, line and column. The modules that a configuration names are
+Check configurations of actors, lists of actors, run configurations, and the files of hubs and sites.
+All errors are listed at once, with file, line and column. The modules that a configuration names are
 imported, but nothing runs, and no broker is needed."""
 
 EXIT_CODES = """\
@@ -68,7 +68,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _of_machine(path: str) -> Findings | None:
-    """Check the file of a hub or a standing device. Return None if it has the keys of another kind."""
+    """Check the file of a hub or a site. Return None if it has the keys of another kind."""
     from roleml.core.builders.errors import ConfigError, Problem
     from roleml.core.builders.keys import ACTOR
     from roleml.experiments.checks.findings import Findings

@@ -47,7 +47,7 @@ def register(commands: Any) -> None:
         "doctor", help="check a broker for problems", description=DESCRIPTION, epilog=EXIT_CODES
     )
     add = parser.add_argument
-    add("invitation", metavar="INVITATION", type=Path, nargs="?", help="the file of a device, user or hub")
+    add("invitation", metavar="INVITATION", type=Path, nargs="?", help="the file of a site, user or hub")
     add(
         "--broker",
         metavar="URL",

@@ -21,7 +21,7 @@ from roleml.shared.yaml_files import load_yaml_with_marks
 
 
 def examine_invitation(file: Path) -> Iterator[Finding]:
-    """Check the file, the proxy, TLS, the login, the permissions and the hub. A running device may stay on.
+    """Check the file, the proxy, TLS, the login, the permissions and the hub. A running site may stay on.
 
     Raises:
         CommandError, ConfigError: the file cannot be read, or a value in it is wrong.
@@ -42,7 +42,7 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
 
 
 def _read_login(file: Path) -> tuple[str, str]:
-    """Validate the file of a device, a user or the hub, and return its name and its broker URL."""
+    """Validate the file of a site, a user or the hub, and return its name and its broker URL."""
     with reading(file):
         document, _ = load_yaml_with_marks(file, log=False)
     keys_of_hub = HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys()

@@ -1,1 +1,1 @@
-"""The commands for standing devices."""
+"""The commands for sites."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 DESCRIPTION = f"""\
 Prepare a hub: create a broker user for the hub and for each name, and write the hub's file and an invitation
 for each name into FOLDER. An invitation has the broker's address, a password, the certificate authority, and
-for a device safe rules. Repeat the command to add names; the existing ones keep their passwords. The password
+for a site safe rules. Repeat the command to add names; the existing ones keep their passwords. The password
 of the broker's administrator comes from the URL, from {ADMIN_PASSWORD}, or from the terminal."""
 
 EPILOG = """\
@@ -40,7 +40,7 @@ example:
 exit codes: 0 success; 2 usage error; 3 the broker cannot be reached, or refuses"""
 
 _LISTS = {
-    "devices": "the machines with data",
+    "devices": "the sites, which have the data",
     "users": "who may submit runs",
     "admins": "users who see all runs, and may log in to the broker's management pages",
 }
@@ -63,7 +63,7 @@ def register(hub: Parser) -> None:
         "--device-file",
         metavar="FILE",
         type=Path,
-        help="keys that add to or replace the rules of each device",
+        help="keys that add to or replace the rules of each site",
     )
     add("--management", metavar="URL", help="http[s]://host:port (default: the broker's port plus 10000)")
     parser.set_defaults(run=run, command="hub init")
@@ -138,18 +138,18 @@ def _merge_members(arguments: argparse.Namespace, file: Path) -> dict[str, list[
     people = dict.fromkeys([*found["users"], *found["admins"]])
     if not devices or not people:
         raise CommandError(
-            "a hub needs devices and users; add names, as in --devices north,south --users alice"
+            "a hub needs sites and users; add names, as in --devices north,south --users alice"
         )
     for name in set(devices) & set(RESERVED):
-        raise CommandError(f"a device cannot be named {name}; choose another name")
+        raise CommandError(f"a site cannot be named {name}; choose another name")
     for name, count in Counter(each.lower() for each in (*devices, *people)).items():
         if count > 1:  # some file systems ignore the case
-            raise CommandError(f"{name} is named twice; give each device and each user a name of their own")
+            raise CommandError(f"{name} is named twice; give each site and each user a name of their own")
     return found
 
 
 def _read_device_file(file: Path | None) -> dict[str, Any]:
-    """Return the keys of --device-file. Its paths are those of the devices, and need not exist here."""
+    """Return the keys of --device-file. Its paths are those of the sites, and need not exist here."""
     from roleml.hub.at_hub.invitations import OF_LOGIN
     from roleml.hub.site_rules.settings import read_device_keys
 

@@ -1,4 +1,4 @@
-"""The commands of a device's owner: `roleml runs`, `stop` and `ui` for the record in the device's folder."""
+"""The commands of a site's owner: `roleml runs`, `stop` and `ui` for the record in the site's folder."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ if TYPE_CHECKING:
     from roleml.hub.common.record import Line
     from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 
-#: the flags of `roleml runs` that only a device's owner uses, by the names of their values
+#: the flags of `roleml runs` that only a site's owner uses, by the names of their values
 DECISIONS = {"approve": "--approve", "trial": "--try", "trust": "--trust", "accept_keys": "--accept-keys"}
-#: the number of ended runs that a device's list has without `--all`
+#: the number of ended runs that a site's list has without `--all`
 RECENT_RUNS = 10
 
 
 def add_device(parser: argparse.ArgumentParser) -> None:
-    """Add the flag `--device`, with which a command acts on a device's record instead of the hub."""
+    """Add the flag `--device`, with which a command acts on a site's record instead of the hub."""
     parser.add_argument(
         "--device",
         metavar="PATH",
         type=Path,
         nargs="?",
         const=Path(),
-        help="act as the owner of a device, without the hub: its file or folder (default: the one here)",
+        help="act as the owner of a site, without the hub: its file or folder (default: the one here)",
     )
 
 
 def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
-    """Return the record files in a device's folder, or else up to two levels below it.
+    """Return the record files in a site's folder, or else up to two levels below it.
 
-    `folder` may also be the device's file of settings. With `of_hubs`, records of hubs count too.
+    `folder` may also be the site's file of settings. With `of_hubs`, records of hubs count too.
     """
     from roleml.runs.folder import HUB_RECORD, SITE_RECORD
 
@@ -55,7 +55,7 @@ def records_in(folder: Path, *, of_hubs: bool = False) -> list[Path]:
 
 
 def _device_folder(file: Path) -> Path:
-    """Return the folder of the device with this file. Its owner can act even while other keys are wrong."""
+    """Return the folder of the site with this file. Its owner can act even while other keys are wrong."""
     from roleml.hub.common.formats import checked_content
     from roleml.hub.common.login import with_host
     from roleml.shared.yaml_files import YAMLError, load_yaml
@@ -76,7 +76,7 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
     """Return the one record file in or below a folder. Raises CommandError if there is none, or several."""
     found = records_in(folder, of_hubs=of_hubs)
     if not found:
-        raise CommandError(f"{folder} has no record of a device; name its folder, such as roleml-north")
+        raise CommandError(f"{folder} has no record of a site; name its folder, such as roleml-north")
     if found[1:]:
         raise CommandError(
             f"there are several records; name one of {', '.join(str(f.parent) for f in found)}"
@@ -85,7 +85,7 @@ def only_record(folder: Path, *, of_hubs: bool = False) -> Path:
 
 
 def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
-    """Return the record of `--device`. Without any broker, a device in this folder needs no option."""
+    """Return the record of `--device`. Without any broker, a site in this folder needs no option."""
     from roleml.hub.common.login import INVITATION
     from roleml.hub.site_rules.site_record import SiteRecord
 
@@ -99,7 +99,7 @@ def chosen_device(arguments: argparse.Namespace) -> SiteRecord | None:
 
 
 def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) -> int:
-    """Print a device's runs, and the commands for each decision that waits. Return the exit code.
+    """Print a site's runs, and the commands for each decision that waits. Return the exit code.
 
     Unless `in_full` or `as_json` is set, these are only the open runs and the recent ones.
     """
@@ -132,7 +132,7 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
     decline = f"no:  roleml stop {run.number} --device {record.folder}"
     if run.use is not None and run.needs_trust:
         say(
-            f"run {run.id} waits for your trust. Its code would get all rights of this device, so read it",
+            f"run {run.id} waits for your trust. Its code would get all rights of this site, so read it",
             f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
             decline,
         )
@@ -155,7 +155,7 @@ def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) 
 
 def add_decisions(add: Callable[..., object]) -> None:
     """Add the flags in `DECISIONS`, with a parser's method `add_argument`."""
-    add("--approve", metavar="ID", help="as the owner of a device, let a waiting run begin")
+    add("--approve", metavar="ID", help="as the owner of a site, let a waiting run begin")
     add(
         "--try",
         metavar="ID",
@@ -167,7 +167,7 @@ def add_decisions(add: Callable[..., object]) -> None:
 
 
 def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
-    """Carry out the owner's decision in the flags, or else list the device's runs. Return the exit code."""
+    """Carry out the owner's decision in the flags, or else list the site's runs. Return the exit code."""
     from roleml.hub.site_rules.keyring import consent_to_keys
     from roleml.hub.site_rules.site_record import SiteRecord
     from roleml.hub.ui.record_tables import site_table
@@ -179,7 +179,7 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
         change = consent_to_keys(record.folder, arguments.accept_keys)
         if arguments.json:
             print(json.dumps(asdict(change), indent=2))
-        say(f"the device accepts the keys ({change.summary}) when it next reaches the hub")
+        say(f"the site accepts the keys ({change.summary}) when it next reaches the hub")
         return 0
     if arguments.trust is not None:
         run = record.trust(arguments.trust)
@@ -212,10 +212,10 @@ def _print_trial(record: SiteRecord, id: str, *, as_json: bool) -> int:
 
 
 def stop_here(record: SiteRecord, number: int, reason: str) -> int:
-    """Stop or decline a run as the owner of a device, print the outcome, and return the exit code."""
+    """Stop or decline a run as the owner of a site, print the outcome, and return the exit code."""
     run = record.stop(number, reason)
     text = (
-        f"is {run.state} at this device" if run.state in ("declined", "stopped") else "has already ended here"
+        f"is {run.state} at this site" if run.state in ("declined", "stopped") else "has already ended here"
     )
     print(printable(f"run {run.id} of {run.owner} {text}"))
     return 0

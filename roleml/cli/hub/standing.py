@@ -18,8 +18,8 @@ from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 
 HUB = """\
-Keep the queue of submitted runs, give them devices, and run their servers. After a restart, all runs
-continue. The file lists the users and the devices; changes of it apply at once.
+Keep the queue of submitted runs, give them sites, and run their servers. After a restart, all runs
+continue. The file lists the users and the sites; changes of it apply at once.
 
 To begin, let 'roleml hub init' write that file and the invitations."""
 
@@ -34,10 +34,10 @@ EXIT_CODES = "exit codes: 1 failure; 2 usage error; 3 no login at the broker; 13
 def register(commands: Any) -> None:
     """Add `hub` and `join` to the command line."""
     hub = commands.add_parser(
-        "hub", help="queue runs for standing devices", description=HUB, epilog=EXIT_CODES
+        "hub", help="queue runs, and give them to sites", description=HUB, epilog=EXIT_CODES
     )
     join = commands.add_parser(
-        "join", help="stand by as a device of a hub", description=JOIN, epilog=EXIT_CODES
+        "join", help="join a hub as a site, and wait for runs", description=JOIN, epilog=EXIT_CODES
     )
     for add in (hub.add_argument, join.add_argument):
         add("file", metavar="FILE", type=Path, nargs="?", help="the settings; options replace its keys")
@@ -56,7 +56,7 @@ def register(commands: Any) -> None:
         add("--systemd", action="store_true", help="start nothing, and print a systemd unit for this command")
     init.register(hub)
     add = join.add_argument
-    add("--name", metavar="NAME", help="name of this device, or {host} (default: the user in the URL)")
+    add("--name", metavar="NAME", help="name of this site, or {host} (default: the user in the URL)")
     add("--label", metavar="WORD", dest="labels", action="append", help="a word that runs can ask for")
     add("--script", metavar="FILE", help="train with this script, which uses federated.rounds()")
     add(

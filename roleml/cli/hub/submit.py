@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from roleml.runs.reading.reader import Run as StoredRun
 
 
-#: The time for the devices to accept or refuse a run, before `submit` returns without their answer.
+#: The time for the sites to accept or refuse a run, before `submit` returns without their answer.
 ANSWER_S = 20.0
 
 
 def register(commands: Any) -> None:
     """Add `submit`, `watch` and `key` to the command line."""
-    add = add_command(commands, "submit", "queue a run for standing devices", run_submit).add_argument
+    add = add_command(commands, "submit", "queue a run for the sites of a hub", run_submit).add_argument
     add("file", metavar="FILE", type=Path, help="the file that `roleml simulate` runs")
     add(
         "--sign",
@@ -45,17 +45,17 @@ def register(commands: Any) -> None:
         help="what the run is for; owners read it before they approve",
     )
     add("--set", metavar="NAME=VALUE", type=setting, action="append", default=[], help="change a setting")
-    add("--devices", metavar="PATTERN", help="a regular expression for the names of the devices")
-    add("--label", metavar="WORD", dest="labels", action="append", help="a label that each device must have")
-    add("--at-least", metavar="N", type=at_least(1), help="the least number of devices")
-    add("--share", action="store_true", default=None, help="share devices with runs that allow it too")
+    add("--devices", metavar="PATTERN", help="a regular expression for the names of the sites")
+    add("--label", metavar="WORD", dest="labels", action="append", help="a label that each site must have")
+    add("--at-least", metavar="N", type=at_least(1), help="the least number of sites")
+    add("--share", action="store_true", default=None, help="share sites with runs that allow it too")
     add(
         "--study",
         metavar="ID",
         type=at_least(1),
         nargs="?",
         const=0,
-        help="take the columns, categories and scales from a study of all devices, or from the earlier "
+        help="take the columns, categories and scales from a study of all sites, or from the earlier "
         "study ID (default: a new study, if the data are not here, or if 'mlp' would get their categories)",
     )
     add(
@@ -72,9 +72,9 @@ def register(commands: Any) -> None:
 
 
 def run_submit(arguments: argparse.Namespace) -> int:
-    """Queue a run at the hub, print its id and the refusals of devices, and return. The run needs nothing
-    more from this machine. The options for devices replace the keys of the file's section 'fleet'.
-    If a study of the devices has to find the columns first, the command waits for that study.
+    """Queue a run at the hub, print its id and the refusals of sites, and return. The run needs nothing
+    more from this machine. The options for sites replace the keys of the file's section 'fleet'.
+    If a study of the sites has to find the columns first, the command waits for that study.
     """
     from roleml.hub.at_user.shown_notes import ShownNotes
     from roleml.hub.common.status_text import state_and_refusals
@@ -137,7 +137,7 @@ def run_watch(arguments: argparse.Namespace) -> int:
 
 @telling("roleml key")
 def run_key(arguments: argparse.Namespace) -> int:
-    """Make a private key for `roleml submit --sign`, unless it exists. Print the line with which a device
+    """Make a private key for `roleml submit --sign`, unless it exists. Print the line with which a site
     or the hub trusts it, and then runs any code of yours.
     """
     from roleml.hub.common.signatures import public_key

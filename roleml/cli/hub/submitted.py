@@ -15,7 +15,7 @@ from roleml.cli.hub.user import add_command, connected, print_listing, say
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
-#: The time for connected devices to confirm the end of a run.
+#: The time for connected sites to confirm the end of a run.
 CONFIRM_S = 30.0
 
 
@@ -26,9 +26,9 @@ def register(commands: Any) -> None:
     stop.add_argument("--reason", metavar="TEXT", help="with --device: a text for the submitter")
     add = add_command(commands, "fetch", "download a submitted run", run_fetch, of_run=True).add_argument
     add("-o", "--output", metavar="FOLDER", type=Path, help="default: runs/hub-ID-NAME")
-    add = add_command(commands, "devices", "list the devices of a hub", run_devices).add_argument
+    add = add_command(commands, "devices", "list the sites of a hub", run_devices).add_argument
     add("--json", action="store_true", help="print all data as JSON")
-    ui = add_command(commands, "ui", "show devices and runs in a browser", run_ui)
+    ui = add_command(commands, "ui", "show sites and runs in a browser", run_ui)
     add_device(ui)
     add = ui.add_argument
     add(
@@ -38,8 +38,8 @@ def register(commands: Any) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """Stop a queued or running run. Connected devices end it at once, others when they return.
-    With --device, the owner of a device ends its part in a run, or declines a run that waits for approval.
+    """Stop a queued or running run. Connected sites end it at once, others when they return.
+    With --device, the owner of a site ends its part in a run, or declines a run that waits for approval.
     """
     from roleml.hub.common.status_text import state_and_refusals
 
@@ -48,7 +48,7 @@ def run_stop(arguments: argparse.Namespace) -> int:
     if record is not None:
         return stop_here(record, number, arguments.reason or "")
     if arguments.reason is not None:
-        raise CommandError("--reason is for the owner of a device; add --device, or remove it")
+        raise CommandError("--reason is for the owner of a site; add --device, or remove it")
     with connected(arguments) as client:
         if not client.stop_run(number):
             print(f"the hub is offline; the broker stores the order, and run {number} stops when it is back")
@@ -85,7 +85,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
 
 
 def run_devices(arguments: argparse.Namespace) -> int:
-    """List the devices of a hub, with their labels, their versions, and what they do. Those that work for
+    """List the sites of a hub, with their labels, their versions, and what they do. Those that work for
     you also show their data sets, their rules and their remaining privacy budget.
     """
     from roleml.hub.common.status_text import device_table
@@ -113,9 +113,9 @@ def list_runs(arguments: argparse.Namespace) -> int:
 
 
 def run_ui(arguments: argparse.Namespace) -> int:
-    """Serve the devices of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
+    """Serve the sites of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
     Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
-    record of a device, where its owner approves and stops runs.
+    record of a site, where its owner approves and stops runs.
     """
     from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 

@@ -68,7 +68,7 @@ def unit(words: Sequence[str], paths: Iterable[str | Path] = ()) -> str:
     """Return a unit that runs this command of `roleml` as the current user, in the current folder.
 
     The command starts only when the file systems that now hold `paths` and that folder are mounted. On an
-    empty mount point, a device would find no data, and would begin a new privacy budget.
+    empty mount point, a site would find no data, and would begin a new privacy budget.
     """
     withheld = withheld_variables()
     names = [name for name in (*_VARIABLES, *_URL_VARIABLES) if name in os.environ and name not in withheld]

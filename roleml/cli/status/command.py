@@ -30,7 +30,7 @@ rest. With a configuration, the command works without the plugin."""
 
 STATUS = f"""\
 Show the actors of an application: who is online, the status and backlog of each role, and the last errors.
-With a hub, also show its devices, and your runs with the devices that they wait for. An invitation, in
+With a hub, also show its sites, and your runs with the sites that they wait for. An invitation, in
 place of CONFIG or URL, shows the part of the hub that its holder may see.
 {SOURCES}"""
 
@@ -109,7 +109,7 @@ def run_status(arguments: argparse.Namespace) -> int:
 
 
 def _print_hub(overview: Overview, arguments: argparse.Namespace) -> int:
-    """Print only a hub's devices and runs, and return the exit code."""
+    """Print only a hub's sites and runs, and return the exit code."""
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
 
@@ -121,7 +121,7 @@ def _print_hub(overview: Overview, arguments: argparse.Namespace) -> int:
 
 
 def _overview(arguments: argparse.Namespace) -> Overview | None:
-    """Return the devices and runs, if the broker has a hub that knows this user."""
+    """Return the sites and runs, if the broker has a hub that knows this user."""
     from roleml.messaging.exceptions import MsgConnectionError
 
     try:

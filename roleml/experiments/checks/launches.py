@@ -79,7 +79,7 @@ def _refuse_whole_run(document: Mapping[str, Any], marks: Marks, path: str | os.
     if is_short(document):
         raise CommandError(
             f"{path} has the section {form_of(document).name!r}, so it describes a whole run, not actors; "
-            f"{simulate}, or on standing devices with 'roleml submit {path}'"
+            f"{simulate}, or on real sites with 'roleml submit {path}'"
         )
 
 

@@ -156,7 +156,7 @@ def layout_of(architecture: Architecture, setup: Setup) -> Config:
         if has_steps and not any(it.names[-1] == LOCAL_STEPS for it in settings(layout)):
             raise option_error("architecture", f"is {name}, whose 'build' gives 'local_steps' to no role")
         layout = _with_check_of_options(layout, actor, setup, architecture)
-    # `fleet` sets a minimum number of real devices, so a simulation does not need it
+    # `fleet` sets a minimum number of real sites, so a simulation does not need it
     return {
         key: value
         for key, value in layout.items()

@@ -42,7 +42,7 @@ class DataFacts:
     def share(self) -> dict[str, Any]:
         """The constructor argument `client`, as a template that expands to each simulated client's index.
 
-        The dict is empty for real devices, each of which has only its own data.
+        The dict is empty for real sites, each of which has only its own data.
         """
         if self.on_sites:
             return {}

@@ -110,7 +110,7 @@ class Description:
         server = value_at(config, "roles", coordinating_actor(value_at(config, "roles")), "coordinator")
         element = value_at(server, "impl", "model")
         options = value_at(server, "options")
-        actors = (value_at(config, "roles") or {}).values()  # on devices, the clients have their names
+        actors = (value_at(config, "roles") or {}).values()  # on sites, the clients have their names
         trainers = [value_at(roles, "trainer") for roles in actors]
         dataset: Mapping[str, Any] = {}
         for role in (*trainers, server):

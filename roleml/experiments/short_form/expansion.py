@@ -35,7 +35,7 @@ def complete(config: Any, folder: Path, marks: Marks | None = None, *, schema: C
     Args:
         folder: the folder at which relative paths and imports start.
         marks: the positions of the keys in the YAML file, for error messages.
-        schema: the schema of the data, if they are on real devices and cannot be read here.
+        schema: the schema of the data, if they are on real sites and cannot be read here.
 
     Raises:
         ConfigError: an option is invalid, or does not fit the data or the model.
@@ -63,7 +63,7 @@ def planning(
 
     Args:
         marks: the positions of the keys in the YAML file, for error messages.
-        schema: the schema of the data, if they are on real devices and cannot be read here.
+        schema: the schema of the data, if they are on real sites and cannot be read here.
         tries: if True, run the model on a few samples to choose the format of the batches.
         decisions: the stored guesses of a run that is resumed. They replace new guesses.
     """

@@ -48,7 +48,7 @@ def loss_needs_signed_labels(plan: Plan, data: Data) -> bool:
 def _needs_ignore_index(data: Data | None, ignore_index: int) -> bool:
     """Return True if the data reader must be told which label the loss ignores.
 
-    It must if that label occurs. Where RoleML cannot see all labels (on real devices, and in batches that
+    It must if that label occurs. Where RoleML cannot see all labels (on real sites, and in batches that
     are not preprocessed), it must unless the label is torch's default.
     """
     if data is None:

@@ -90,7 +90,7 @@ def _check_noise_for_records(plan: Plan, element: Mapping[str, Any]) -> None:
 
     model = build_once(plan, element)
     check_model(model)
-    if plan.data is not None:  # else each device tests it with its own records
+    if plan.data is not None:  # else each site tests it with its own records
         check_independence(model, plan.data.batches("train").dataset)
 
 

@@ -123,7 +123,7 @@ def participation_options(
     """
     options = plan.options
     participation = Participation.from_options(vars(options))
-    if not data.on_sites:  # the number of real devices is not known yet
+    if not data.on_sites:  # the number of real sites is not known yet
         shape = architecture.round_shape()
         minimum = least_models(merging_of(plan).get("merger")) if shape == "own" else 1
         if shape not in ("groups", "neighbours"):  # else the shares are not of all clients

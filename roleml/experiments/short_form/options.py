@@ -457,7 +457,7 @@ TRAINING = _training_record()
 
 @dataclass(frozen=True, kw_only=True)
 class SimulatedConsent:
-    """The statistics that simulated clients reveal about themselves. On real devices, the owners decide."""
+    """The statistics that simulated clients reveal about themselves. On real sites, the owners decide."""
 
     each: Annotated[
         bool | None,
@@ -587,7 +587,7 @@ def refuse_misplaced(config: Any, marks: Marks | None = None) -> None:
     form = form_of(config) if short else TRAINING
     stray = [key for key in config if key in form.fields and (short or key not in ACTOR.fields)]
     if stray:
-        if not short and stray == ["data"]:  # the file of a device or a hub
+        if not short and stray == ["data"]:  # the file of a site or a hub
             return
         text = (
             f"{', '.join(map(repr, stray))} {'belong' if stray[1:] else 'belongs'} in the section "

@@ -40,7 +40,7 @@ class Plan(PlanOptions):
 
     Args:
         folder: the folder of the configuration. Relative paths start there, or else at the current folder.
-        schema: the schema of the data on real devices. With it, nothing is read or divided, and the server
+        schema: the schema of the data on real sites. With it, nothing is read or divided, and the server
             has no data.
         is_study: true for a section `statistics`, which uses all rows and needs no target.
     """
@@ -56,7 +56,7 @@ class Plan(PlanOptions):
         """Keep the options of a `federated` or `statistics` section, without reading the data yet.
 
         Raises:
-            ValueError: `data` is missing, or whole clients are to be held out on real devices.
+            ValueError: `data` is missing, or whole clients are to be held out on real sites.
         """
         super().__init__(section, is_study=is_study)
         self.folder = folder
@@ -72,8 +72,8 @@ class Plan(PlanOptions):
         if schema is not None and self.options.holds_out_clients:
             raise option_error(
                 "group",
-                "is the column of 'by', which holds out whole clients, and each device both trains "
-                "and tests; name a column that has several values on each device, and remove 'by'",
+                "is the column of 'by', which holds out whole clients, and each site both trains "
+                "and tests; name a column that has several values on each site, and remove 'by'",
             )
 
     def assuming(self, **options: Any) -> Plan:
@@ -251,7 +251,7 @@ class Plan(PlanOptions):
 
     @cached_property
     def data(self) -> Data | None:
-        """The data of all clients, or None if they are on real devices, or only scripts read them."""
+        """The data of all clients, or None if they are on real sites, or only scripts read them."""
         if self.options.data is None or self._schema is not None:
             return None
         return self._read(self.reading)

@@ -134,7 +134,7 @@ def _statistics_roles(plan: PlanOptions, data: DataFacts, update_options: Config
             "extremes", "are values of single rows, which 'epsilon' protects; remove one of them"
         )
     if not data.are_here:
-        plan.refuse({"each", "extremes"}, "on devices, whose owners decide with ROLEML_SHARE")
+        plan.refuse({"each", "extremes"}, "on real sites, whose owners decide with ROLEML_SHARE")
     share = {
         "own": options.get("each", not update_options and data.are_here),
         "extremes": options.get("extremes"),

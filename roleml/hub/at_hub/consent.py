@@ -1,4 +1,4 @@
-"""The choice of devices for a run while some owners have not accepted the signing keys of other sites."""
+"""The choice of sites for a run while some owners have not accepted the signing keys of other sites."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from roleml.hub.common.status_text import abbreviate_names
 
 
 def devices_without_consent(check_ins: Mapping[str, CheckIn]) -> dict[str, list[str]]:
-    """Return the devices to leave out, so that all others accept each other's keys.
+    """Return the sites to leave out, so that all others accept each other's keys.
 
-    Each comes with the devices that have not accepted its key. The one with the most of them is left out
+    Each comes with the sites that have not accepted its key. The one with the most of them is left out
     first, since it is probably the new one.
     """
     doubts = {name: each.unaccepted_keys for name, each in check_ins.items() if each.unaccepted_keys}

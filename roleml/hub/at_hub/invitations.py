@@ -1,6 +1,6 @@
-"""The files that `roleml hub init` writes: that of the hub, and an invitation for each device and user.
+"""The files that `roleml hub init` writes: that of the hub, and an invitation for each site and user.
 
-A device's invitation is a file of `DeviceSettings`. A user's has only the keys for the login.
+A site's invitation is a file of `DeviceSettings`. A user's has only the keys for the login.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ OF_LOGIN = ("name", "folder", "broker", "password", "authority")
 
 _SECRET = "It has a password: send it in a safe way, and let nobody else read it."
 _OF_DEVICE = f"""\
-# The invitation of the device {{name}}. {_SECRET}
+# The invitation of the site {{name}}. {_SECRET}
 #
 #   roleml join {{name}}{SUFFIX} --data PATH
 #
@@ -56,9 +56,9 @@ def require_known_invitations(folder: Path) -> None:
 def invite_device(
     folder: Path, name: str, login: Mapping[str, str], sites: list[str], changes: Mapping[str, Any]
 ) -> Path:
-    """Write the invitation of a device, with safe rules. ``changes`` add to them, or replace them.
+    """Write the invitation of a site, with safe rules. ``changes`` add to them, or replace them.
 
-    An existing invitation keeps its other keys, since a device may be using it.
+    An existing invitation keeps its other keys, since a site may be using it.
     """
     file = folder / f"{name}{SUFFIX}"
     if changes.get("environment"):  # further variables must not remove the rule among them

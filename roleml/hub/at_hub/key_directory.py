@@ -18,7 +18,7 @@ logger = logging.getLogger("roleml.hub")
 
 
 class KeyDirectory:
-    """The hub's file with the last public key of each device. Thread-safe."""
+    """The hub's file with the last public key of each site. Thread-safe."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -33,7 +33,7 @@ class KeyDirectory:
             self._load_keys()
 
     def record(self, name: str, key: str) -> bool:
-        """Keep the key that a device has named, and return true if it is new."""
+        """Keep the key that a site has named, and return true if it is new."""
         with self._lock:
             keys = self._load_keys()
             if not KEY_LINE.fullmatch(f"{name}:{key}") or keys.get(name) == key:
@@ -43,14 +43,14 @@ class KeyDirectory:
             self._offer = None
             try:
                 replace_text(self._file, json.dumps(keys, indent=1))
-            except OSError as error:  # each device names its key again
+            except OSError as error:  # each site names its key again
                 logger.warning("the public keys cannot be stored: %s", error)
             return True
 
     def news_for(self, told: CheckIn, settings: HubSettings) -> dict[str, str] | None:
-        """Return the public keys of all admitted devices, for the device that has sent a check-in.
+        """Return the public keys of all admitted sites, for the site that has sent a check-in.
 
-        Return None if that device has already seen them, or has no signing key.
+        Return None if that site has already seen them, or has no signing key.
         """
         if not told.key:
             return None
@@ -60,7 +60,7 @@ class KeyDirectory:
         return keys
 
     def offer(self, settings: HubSettings) -> tuple[dict[str, str], str]:
-        """Return the public keys of all admitted devices by name, and their fingerprint."""
+        """Return the public keys of all admitted sites by name, and their fingerprint."""
         with self._lock:
             if self._offer is None or self._offer[2] is not settings:
                 keys = {name: key for name, key in self._load_keys().items() if settings.is_device(name)}
@@ -71,9 +71,9 @@ class KeyDirectory:
         if self._keys is None:
             try:
                 stored = from_mapping(dict[str, Any], json.loads(self._file.read_bytes()))
-                if not KEY_LINE.fullmatch(f"format:{stored.get('format')}"):  # a device may have that name
+                if not KEY_LINE.fullmatch(f"format:{stored.get('format')}"):  # a site may have that name
                     stored = checked_content(stored, self._file)
                 self._keys = from_mapping(dict[str, str], stored)
-            except (OSError, ValueError, TypeError):  # each device names its key again
+            except (OSError, ValueError, TypeError):  # each site names its key again
                 self._keys = {}
         return self._keys

@@ -1,4 +1,4 @@
-"""The program `roleml hub`: a standing device that also has the hub's role."""
+"""The program `roleml hub`: a site that also has the hub's role."""
 
 from __future__ import annotations
 

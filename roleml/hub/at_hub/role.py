@@ -1,4 +1,4 @@
-"""The hub's role: the channels for users and devices, around the `Schedule`."""
+"""The hub's role: the channels for users and sites, around the `Schedule`."""
 
 from __future__ import annotations
 
@@ -53,14 +53,14 @@ TICK_S = 0.5
 MOST_OPEN = 100
 #: The number of a submitter's notes that the queue keeps for a run, and the characters of each.
 MOST_NOTES = 20
-#: If no device checks in for longer than this, the cause may be the broker, or the hub's own network.
+#: If no site checks in for longer than this, the cause may be the broker, or the hub's own network.
 QUIET_S = 2 * BUSY_S
 #: The record has one line for all files of a run that a user reads within this time.
 FETCH_S = 600.0
 
 
 class Hub(Role, Runnable):
-    """The role that keeps the queue of runs. It never calls a device: devices ask for their orders.
+    """The role that keeps the queue of runs. It never calls a site: sites ask for their orders.
 
     Args:
         settings: returns the current settings.
@@ -69,7 +69,7 @@ class Hub(Role, Runnable):
         is_connected: tells whether the hub has its broker.
     """
 
-    #: Lets the devices ask at once. It has no content, since everybody may subscribe.
+    #: Lets the sites ask at once. It has no content, since everybody may subscribe.
     changed = Event()
 
     def __init__(
@@ -95,9 +95,9 @@ class Hub(Role, Runnable):
         self._record = Record(runs.with_name(HUB_RECORD))
         self._state = State()
         self._last_deleted = 0
-        #: the settings that admit all devices and owners in the schedule; None if they have to be checked
+        #: the settings that admit all sites and owners in the schedule; None if they have to be checked
         self._applied: HubSettings | None = None
-        #: the time of the last check-in of any device, and of each user's last fetch of each run in a state
+        #: the time of the last check-in of any site, and of each user's last fetch of each run in a state
         self._heard = time.time()
         self._fetched = dict[tuple[str, int, str], float]()
 
@@ -128,7 +128,7 @@ class Hub(Role, Runnable):
         self._ended.set()
 
     def _advance(self, *, has_news: bool = False) -> bool:
-        """Make the due decisions, store them, and tell the devices. Return false if they are not stored."""
+        """Make the due decisions, store them, and tell the sites. Return false if they are not stored."""
         with self._saving:
             settings = self._settings()
             schedule = self._schedule
@@ -163,7 +163,7 @@ class Hub(Role, Runnable):
         return stored
 
     def _remove_unadmitted(self, settings: HubSettings) -> None:
-        """Remove the devices, and end the runs of the users, that the settings do not admit."""
+        """Remove the sites, and end the runs of the users, that the settings do not admit."""
         schedule = self._schedule
         self._applied = settings
         for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
@@ -179,11 +179,11 @@ class Hub(Role, Runnable):
         except (OSError, CommandError) as error:
             logger.warning("the record lacks that run %d was %s: %s", ticket.number, event, describe(error))
 
-    # for devices
+    # for sites
 
     @Service(expand=True)
     def check_in(self, caller: RoleInstanceID, told: Any) -> dict[str, Any]:
-        """Take the `CheckIn` of a device, and return its `Orders`."""
+        """Take the `CheckIn` of a site, and return its `Orders`."""
         name = caller.actor_name
         state = from_mapping(CheckIn, told)
         settings = self._settings()
@@ -224,7 +224,7 @@ class Hub(Role, Runnable):
 
     @Service(expand=True)
     def get_admission(self, caller: RoleInstanceID) -> dict[str, Any]:
-        """Return the hub's `version`, and as `is_admitted` whether the caller is a device or a user of it.
+        """Return the hub's `version`, and as `is_admitted` whether the caller is a site or a user of it.
 
         `devices` has the caller's own `DeviceView`, if it has joined.
         """
@@ -298,7 +298,7 @@ class Hub(Role, Runnable):
 
     @Service(expand=True)
     def set_notes(self, caller: RoleInstanceID, number: int, notes: Any) -> None:
-        """Keep the notes that a run's submitter has seen, for its report. No device gets them."""
+        """Keep the notes that a run's submitter has seen, for its report. No site gets them."""
         are_texts = isinstance(notes, list) and all(isinstance(note, str) for note in notes)
         self.require(are_texts, "'notes' is not a list of strings")
         with self._as_user(caller, number) as visible:

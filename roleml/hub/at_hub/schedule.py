@@ -1,4 +1,4 @@
-"""The hub's decisions: which run gets which devices, and when it ends. No I/O, no clock, and no lock."""
+"""The hub's decisions: which run gets which sites, and when it ends. No I/O, no clock, and no lock."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.shared.units import ago, counted
 
-#: A device without a check-in for this long is offline, even if it is connected.
+#: A site without a check-in for this long is offline, even if it is connected.
 SILENT_S = 45.0
-#: A run does not start without a device that has left less than this long ago: it may just be restarting.
+#: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
 #: The number of ended runs that are listed. The folders of older ones remain.
 KEPT_RUNS = 1000
@@ -39,7 +39,7 @@ class Ticket:
     #: the digest of the submission, which tells a redelivery from a new run
     digest: str
     fleet: FleetOptions
-    #: the actors that need a device; empty if each device is a client under its own name
+    #: the actors that need a site; empty if each site is a client under its own name
     actors: list[str]
     token: str = field(default_factory=_new_token)
     state: str = "queued"
@@ -49,19 +49,19 @@ class Ticket:
     hosts: dict[str, str] = field(default_factory=dict)
     waits: bool = True
     refusals: dict[str, str] = field(default_factory=dict)
-    #: the server's last activity, and the number of devices at work, once the run has ended
+    #: the server's last activity, and the number of sites at work, once the run has ended
     last: Activity = field(default_factory=Activity)
     present: int = 0
     #: the user who has stopped the run
     stopped_by: str = ""
-    #: the devices whose data have changed during the run
+    #: the sites whose data have changed during the run
     changed_data: list[str] = field(default_factory=list)
     #: see `Assignment.labelled`
     labelled: dict[str, list[str]] = field(default_factory=dict)
     submitted: float | None = None
-    #: the last error of each device that has failed in every round
+    #: the last error of each site that has failed in every round
     failures: dict[str, str] = field(default_factory=dict)
-    #: the devices that it began without, each with those that had not accepted its key
+    #: the sites that it began without, each with those that had not accepted its key
     left_out: dict[str, list[str]] = field(default_factory=dict)
     #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
     notes: list[str] = field(default_factory=list)
@@ -70,11 +70,11 @@ class Ticket:
 
     @property
     def needed(self) -> int:
-        """The least number of devices with which the run can start or go on."""
+        """The least number of sites with which the run can start or go on."""
         return self.fleet.at_least or len(self.actors) or 1
 
     def begin_again(self) -> None:
-        """Queue the run under a new token, so that devices discard their parts of it."""
+        """Queue the run under a new token, so that sites discard their parts of it."""
         self.state = "queued"
         self.token = _new_token()
         self.hosts = {}
@@ -85,17 +85,17 @@ class Ticket:
 
 @dataclass
 class Member:
-    """The last known state of a device."""
+    """The last known state of a site."""
 
     told: CheckIn
     seen: float
-    #: the last time at which the device could work
+    #: the last time at which the site could work
     available: float
     online: bool = True
 
     @property
     def works(self) -> bool:
-        """True if the device is online and not paused."""
+        """True if the site is online and not paused."""
         return self.online and not self.told.paused
 
 
@@ -104,9 +104,9 @@ class _Roster:
     """The machines of an open run, by their state. It is updated whenever one of them changes."""
 
     token: str
-    #: the devices that the run has, or else those that fit its wishes
+    #: the sites that the run has, or else those that fit its wishes
     asked: set[str] = field(default_factory=set)
-    #: the asked devices that work, and have not refused
+    #: the asked sites that work, and have not refused
     able: set[str] = field(default_factory=set)
     #: connected machines without a verdict; and those among them whose owners have to approve the run
     undecided: set[str] = field(default_factory=set)
@@ -114,17 +114,17 @@ class _Roster:
     #: the difference of both at the last `advance`, so that it fits the ticket's reason and refusals
     due: set[str] = field(default_factory=lambda: {HUB})
     refusals: dict[str, str] = field(default_factory=dict)
-    #: the device that each actor would get; None after a change
+    #: the site that each actor would get; None after a change
     hosts: dict[str, str] | None = None
     #: see `Ticket.left_out`; it is computed together with `hosts`
     left_out: dict[str, list[str]] = field(default_factory=dict)
 
 
 class Schedule:
-    """The runs and the devices of a hub, whose own machine is the member `HUB`.
+    """The runs and the sites of a hub, whose own machine is the member `HUB`.
 
-    Runs start in the order of their numbers. A later run overtakes only on other devices, or if the earlier
-    one lacks devices or approvals anyway. The choice of devices does not depend on other runs, so neither do
+    Runs start in the order of their numbers. A later run overtakes only on other sites, or if the earlier
+    one lacks sites or approvals anyway. The choice of sites does not depend on other runs, so neither do
     the results.
     """
 
@@ -132,7 +132,7 @@ class Schedule:
         self.tickets: dict[int, Ticket] = {}
         self.members: dict[str, Member] = {}
         self._since = now
-        #: the end of the last outage, after which all devices get the time to return
+        #: the end of the last outage, after which all sites get the time to return
         self._reachable = -math.inf
         #: the last time at which each user has asked for news
         self.attended: dict[str, float] = {}
@@ -150,7 +150,7 @@ class Schedule:
         return [each for each in self.tickets.values() if each.state in OPEN]
 
     def check_in(self, name: str, told: CheckIn, now: float) -> None:
-        """Store the state that the device `name` has reported, and update the rosters of the open runs."""
+        """Store the state that the site `name` has reported, and update the rosters of the open runs."""
         before = self.members.get(name)
         self.members[name] = Member(told, now, before.available if before and told.paused else now)
         if before is None:
@@ -163,7 +163,7 @@ class Schedule:
                 roster.hosts = None
 
     def _record_failures(self, name: str, told: CheckIn) -> None:
-        """Keep in each run's ticket whether a device has failed in every round, even after the end."""
+        """Keep in each run's ticket whether a site has failed in every round, even after the end."""
         if not told.parts:
             return
         for ticket in self.tickets.values():
@@ -177,7 +177,7 @@ class Schedule:
                 ticket.failures = {other: error for other, error in ticket.failures.items() if other != name}
 
     def lose(self, name: str, now: float) -> None:
-        """Mark a device as offline."""
+        """Mark a site as offline."""
         member = self.members.get(name)
         if member is not None:
             if member.works:
@@ -186,14 +186,14 @@ class Schedule:
             self._update_rosters(name)
 
     def remove(self, name: str) -> None:
-        """Forget a device that the hub no longer admits."""
+        """Forget a site that the hub no longer admits."""
         del self.members[name]
         self._order = None
         self._update_rosters(name)
 
     def excuse_devices(self, begin: float, end: float) -> None:
-        """Do not count a time in which no device could reach the hub as an absence."""
-        if end - begin > IDLE_S:  # even devices without runs were due
+        """Do not count a time in which no site could reach the hub as an absence."""
+        if end - begin > IDLE_S:  # even sites without runs were due
             self._reachable = end
         for name in {name for each in self.open for name in each.hosts.values()} & self.members.keys():
             member = self.members[name]
@@ -204,7 +204,7 @@ class Schedule:
         self._since = now
 
     def orders(self, name: str) -> Orders:
-        """Return the runs that a device has to judge, or to work for."""
+        """Return the runs that a site has to judge, or to work for."""
         return Orders(
             [
                 Assignment(
@@ -223,7 +223,7 @@ class Schedule:
         )
 
     def _candidates(self, ticket: Ticket, name: str) -> list[str] | None:
-        """Return the devices that may take part in a queued run, if the owner of `name` approves runs."""
+        """Return the sites that may take part in a queued run, if the owner of `name` approves runs."""
         member = self.members.get(name)
         if ticket.hosts or member is None or member.told.site is None:
             return None
@@ -240,7 +240,7 @@ class Schedule:
         return _STARTING
 
     def present(self, ticket: Ticket) -> list[str]:
-        """Return the devices of an open run that can work for it now."""
+        """Return the sites of an open run that can work for it now."""
         able = self._roster(ticket).able
         return [name for name in ticket.hosts.values() if name in able]
 
@@ -269,7 +269,7 @@ class Schedule:
         return ended
 
     def advance(self, now: float) -> bool:
-        """End and start the runs that are due. Return false if no run or device has changed."""
+        """End and start the runs that are due. Return false if no run or site has changed."""
         for name, member in self.members.items():
             if member.online and now - member.seen > SILENT_S:
                 self.lose(name, member.available)
@@ -293,7 +293,7 @@ class Schedule:
         return True
 
     def _highest_min_counts(self, ticket: Ticket) -> dict[str, int]:
-        """Return a run's `min_counts` with its devices' current rules. No value ever falls."""
+        """Return a run's `min_counts` with its sites' current rules. No value ever falls."""
         highest = dict(ticket.min_counts)
         for name in ticket.hosts.values():
             member = self.members.get(name)
@@ -354,12 +354,12 @@ class Schedule:
         return name in self.members and self.members[name].works
 
     def _has_seen_keys(self, name: str) -> bool:
-        """Return False if a device has yet to say which of the current signing keys it accepts."""
+        """Return False if a site has yet to say which of the current signing keys it accepts."""
         told = self.members[name].told
         return told.unaccepted_keys is None or not told.key or told.keys_seen == self.key_fingerprint
 
     def _fits(self, name: str, ticket: Ticket) -> bool:
-        """Return True if a device has the labels and the name that the run's section `fleet` asks for."""
+        """Return True if a site has the labels and the name that the run's section `fleet` asks for."""
         member = self.members.get(name)
         wish = ticket.fleet
         if member is None or name == HUB:
@@ -367,7 +367,7 @@ class Schedule:
         return set(wish.labels) <= set(member.told.labels) and bool(match_actors([name], wish.devices))
 
     def _sort_machines(self, names: Set[str]) -> list[str]:
-        """Sort the names of machines: the hub, the members, and removed devices."""
+        """Sort the names of machines: the hub, the members, and removed sites."""
         if not names:
             return []
         if self._order is None:
@@ -395,11 +395,11 @@ class Schedule:
             return failure, "its server has failed" if ticket.hosts else "the hub does not run its server"
         left = len(roster.asked) - len(roster.asked.intersection(ticket.refusals))
         if left < ticket.needed <= len(roster.asked):
-            return failure, f"it needs {counted(ticket.needed, 'device')}, and {left} can take part"
+            return failure, f"it needs {counted(ticket.needed, 'site')}, and {left} can take part"
         return None
 
     def _stop_waiting_for_absent(self, ticket: Ticket, now: float) -> None:
-        """Stop waiting for absent devices, if one has failed or is away for too long, and enough are left."""
+        """Stop waiting for absent sites, if one has failed or is away for too long, and enough are left."""
         roster = self._roster(ticket)
         if not ticket.needed <= len(roster.able) < len(roster.asked):
             return
@@ -415,7 +415,7 @@ class Schedule:
             self._has_news = True
 
     def _try_to_start(self, ticket: Ticket, reserved: set[str], now: float) -> str:
-        """Start a run, or return why it waits. If it only waits for other runs, it reserves its devices."""
+        """Start a run, or return why it waits. If it only waits for other runs, it reserves its sites."""
         roster = self._roster(ticket)
         roster.due = roster.undecided - roster.unapproved
         if roster.hosts is None:
@@ -427,7 +427,7 @@ class Schedule:
         hosts = roster.hosts
         devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
-            lack = f"it needs {counted(ticket.needed, 'device')}, and has {len(hosts)}"
+            lack = f"it needs {counted(ticket.needed, 'site')}, and has {len(hosts)}"
             lack += self._describe_wishes(ticket) + self._describe_absent(roster)
             return "; ".join(filter(None, [lack, describe_missing_consent(roster.left_out)]))
         unapproved = roster.unapproved & devices
@@ -436,10 +436,10 @@ class Schedule:
         ahead = not reserved.isdisjoint(devices)
         reserved |= devices
         if roster.due:
-            return "the devices are being asked"
+            return "the sites are being asked"
         if not all(map(self._has_seen_keys, devices)):
-            self._has_news = True  # the fingerprint may change without news of these devices
-            return "the devices are comparing their keys"
+            self._has_news = True  # the fingerprint may change without news of these sites
+            return "the sites are comparing their keys"
         if not self._works(HUB):
             return f"the hub is paused: {self.members[HUB].told.paused}"
         away = {name: self.members[name] for name in roster.asked - roster.able - roster.refusals.keys()}
@@ -463,11 +463,11 @@ class Schedule:
             label: [name for name in hosts.values() if label in self.members[name].told.labels]
             for label in ticket.labelled
         }
-        ticket.token = _new_token()  # all devices that were asked know the old one
+        ticket.token = _new_token()  # all sites that were asked know the old one
         return ""
 
     def _describe_wishes(self, ticket: Ticket) -> str:
-        """Return words such as " with the label gpu" if the run's section `fleet` excludes devices."""
+        """Return words such as " with the label gpu" if the run's section `fleet` excludes sites."""
         if len(self._roster(ticket).asked) == len(self.members) - (HUB in self.members):
             return ""
         wish = ticket.fleet
@@ -475,7 +475,7 @@ class Schedule:
         return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
 
     def _describe_absent(self, roster: _Roster) -> str:
-        """Name the devices that a queued run could have if they worked."""
+        """Name the sites that a queued run could have if they worked."""
         names = self._sort_machines(roster.asked - roster.able - roster.refusals.keys())
         by_state = {
             "offline": [name for name in names if not self.members[name].online],
@@ -484,7 +484,7 @@ class Schedule:
         return "".join(f"; {state}: {abbreviate_names(each)}" for state, each in by_state.items() if each)
 
     def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
-        """Return True if the hub and these devices can take the run beside those that they already have."""
+        """Return True if the hub and these sites can take the run beside those that they already have."""
         runs = Counter[str]()
         for other in (each for each in self.open if each.hosts):
             common = devices & self._roster(other).asked
@@ -521,7 +521,7 @@ def _set_membership(names: set[str], name: str, is_included: bool) -> None:
 
 
 def _assign_devices(actors: list[str], devices: list[str]) -> dict[str, str]:
-    """Give each actor the device of its name, or else the next one."""
+    """Give each actor the site of its name, or else the next one."""
     named = {name: name for name in devices if name in actors or not actors}
     rest = ([name for name in names if name not in named] for names in (actors, devices))
     return named | dict(zip(*rest, strict=False))

@@ -33,7 +33,7 @@ class State:
     """All that the next process of the hub needs, except for the submissions."""
 
     tickets: list[Ticket] = field(default_factory=list)
-    #: the labels of each known device
+    #: the labels of each known site
     devices: dict[str, list[str]] = field(default_factory=dict)
     revision: int = field(default=0, compare=False)
     #: the highest number of a deleted run, which no later run may get

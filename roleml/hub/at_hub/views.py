@@ -1,4 +1,4 @@
-"""The runs and devices of a schedule, as a user sees them."""
+"""The runs and sites of a schedule, as a user sees them."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ HANGING_S = 60.0
 
 
 def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
-    """Describe a run, with the state of each device that it waits for."""
+    """Describe a run, with the state of each site that it waits for."""
     if ticket.state in OPEN:
         server = schedule.activity(HUB, ticket)
         present = len(set(schedule.present(ticket)) - ticket.failures.keys())
     else:
         server = ticket.last
         present = ticket.present
-        if ticket.failures or server.without_update:  # a device may report its failure after the end
+        if ticket.failures or server.without_update:  # a site may report its failure after the end
             not_counted = {*ticket.failures, *ticket.refusals, *server.without_update}
             present = min(present, len(set(ticket.hosts.values()) - not_counted))
     waiting = {}
@@ -67,7 +67,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
 def device_views(
     schedule: Schedule, visible: Collection[int], now: float, user: str = ""
 ) -> list[DeviceView]:
-    """Describe the devices for a user. Only the runs with the numbers in `visible` are named."""
+    """Describe the sites for a user. Only the runs with the numbers in `visible` are named."""
     views = []
     running = {each.number: set(each.hosts.values()) for each in schedule.open if each.hosts}
     for name in sort_naturally([name for name in schedule.members if name != HUB]):

@@ -1,4 +1,4 @@
-"""The role of a standing device: it asks the hub for orders, and follows those that it accepts."""
+"""The role of a site: it asks the hub for orders, and follows those that it accepts."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class Device(Role, Runnable):
                 logger.info("%s", news)
             self._store_for_trials(self._unapproved)
             self._due.wait(BUSY_S if self._judged or self._parts.activities() else IDLE_S)
-        self._store_for_trials([])  # the settings may change while the device is off
+        self._store_for_trials([])  # the settings may change while the site is off
 
     def _store_for_trials(self, tokens: list[str]) -> None:
         """Let the owner try the runs with these tokens, under the current settings."""
@@ -143,7 +143,7 @@ class Device(Role, Runnable):
             self._judged = {}
             self._due.set()
         if orders.keys is not None and fingerprint(orders.keys) != told.keys_seen:
-            self._due.set()  # runs wait until the hub knows which keys this device accepts
+            self._due.set()  # runs wait until the hub knows which keys this site accepts
         found = {each.token: self._fetch_submission(each.token) for each in orders.runs}
         self._submissions = {token: packed for token, packed in found.items() if packed}
         runs = [each for each in orders.runs if each.token in self._submissions]
@@ -178,7 +178,7 @@ class Device(Role, Runnable):
                 result = refusal_reason(settings, run, submission) or Use()
             else:
                 result = judge_run(settings, run, submission)
-        except Exception as error:  # noqa: BLE001  # no submission may end the thread of a device
+        except Exception as error:  # noqa: BLE001  # no submission may end the thread of a site
             result = f"RoleML {version_with_commit()} cannot read the run: {error}"
         if isinstance(result, Use):
             result = self._keys.refusal(run.hosts.values()) or result

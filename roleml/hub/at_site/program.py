@@ -110,7 +110,7 @@ def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) 
     current = ReloadingSettings(DeviceSettings, file, given)
     name, url = machine_login(current(), given.get("broker"), current().name)
     if name in RESERVED:
-        raise CommandError(f"a device cannot be named {name}; choose another name with --name")
+        raise CommandError(f"a site cannot be named {name}; choose another name with --name")
     return stand_by(
         name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault
     )
@@ -179,7 +179,7 @@ def stand_by(
     if not parts.paused():
         require_writable(folder)
         if record is not None:
-            record.file.touch()  # the owner's commands find the device by it
+            record.file.touch()  # the owner's commands find the site by it
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""

@@ -1,7 +1,7 @@
 """The owner's trial of a waiting run on one batch of her data.
 
 The trial has a process of its own, which gets no login for the broker. It changes neither the record nor the
-budget, so the device has nothing that it could tell the hub.
+budget, so the site has nothing that it could tell the hub.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
 
-#: the folder, within that of a device, with the job and the submission of each waiting run by its digest
+#: the folder, within that of a site, with the job and the submission of each waiting run by its digest
 WAITING = "waiting"
 TIMEOUT_S = 1800.0
 
 
 class WaitingRuns:
-    """The files that a trial needs. The device writes them, since only it knows all its settings."""
+    """The files that a trial needs. The site writes them, since only it knows all its settings."""
 
     def __init__(self, device_folder: Path) -> None:
         self._folder = device_folder / WAITING
@@ -60,7 +60,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     """Try a waiting run on one batch. Return True if that has worked, and the uncensored output.
 
     Raises:
-        CommandError: the run does not wait, its code is not trusted, or the device is not running.
+        CommandError: the run does not wait, its code is not trusted, or the site is not running.
     """
     run = record.find(id)
     if run.state != "waiting":
@@ -69,7 +69,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     device_folder = record.folder.absolute()
     stored = device_folder / WAITING / run.digest
     if not (stored / JOB).exists():
-        raise CommandError(f"the device has not stored run {id} for a trial; start it with 'roleml join'")
+        raise CommandError(f"the site has not stored run {id} for a trial; start it with 'roleml join'")
     job = Job.read(stored)
     settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)
     environment = process_environment(settings, device_folder, "embedded://trial")

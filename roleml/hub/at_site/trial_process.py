@@ -39,7 +39,7 @@ def try_job(folder: Path) -> None:
     submission = Submission.unpack((folder / SUBMISSION).read_bytes())
     reason = refusal_reason(job.settings, job.assignment, submission)
     if reason:
-        raise CommandError(f"the device refuses the run: {reason}")
+        raise CommandError(f"the site refuses the run: {reason}")
     device = str(job.settings.name)
     study = submission.study
     actor_name = device

@@ -64,7 +64,7 @@ class HubClient(Role):
         return [from_mapping(Line, each) for each in found["lines"]], found["faults"]
 
     def overview(self) -> Overview:
-        """Return the hub's devices, and the runs that this user may see."""
+        """Return the hub's sites, and the runs that this user may see."""
         return from_mapping(Overview, self.ask("overview"))
 
     def view(self, number: int) -> RunView:

@@ -16,7 +16,7 @@ from roleml.runs.report.result import result_of
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
 from roleml.shared.collections.nested import value_at
 
-#: the devices' warnings about their data, such as the notes on leaks, that stand below a result
+#: the sites' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
 
 

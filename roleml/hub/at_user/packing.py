@@ -51,7 +51,7 @@ def read_submission(
     ``settings`` are those of `Experiment.changed`. ``fleet`` replaces keys of `FleetOptions`.
 
     Raises:
-        CommandError, ConfigError: the file is wrong, or cannot run on standing devices.
+        CommandError, ConfigError: the file is wrong, or cannot run on sites.
     """
     return Draft.read(file, key_file, settings or {}, fleet).submission()
 
@@ -99,7 +99,7 @@ class Draft:
 
     @property
     def fleet(self) -> FleetOptions:
-        """The run's requirements for its devices."""
+        """The run's requirements for its sites."""
         return FleetOptions(**without_empty(self.config["fleet"]))
 
     @property
@@ -128,7 +128,7 @@ class Draft:
         return replace(self, settings={**self.settings, **options})
 
     def as_study(self, options: Mapping[str, Any]) -> Draft:
-        """Return the draft of a section `statistics` with these options, for the same devices."""
+        """Return the draft of a section `statistics` with these options, for the same sites."""
         config = {STUDY.name: options, "fleet": self.config["fleet"]}
         file = self.file.with_stem(f"{self.file.stem}-schema")
         return replace(self, file=file, config=config, marks=None, settings={})
@@ -137,7 +137,7 @@ class Draft:
         """Validate the run, generate its roles, add its code and weights, and sign it if there is a key.
 
         Raises:
-            CommandError, ConfigError: the run is wrong, or cannot work on standing devices. If it needs a
+            CommandError, ConfigError: the run is wrong, or cannot work on sites. If it needs a
                 sample of the data, the cause of the error is a `NoSampleError`.
         """
         file = self.file.absolute()
@@ -155,7 +155,7 @@ class Draft:
         """Return the submission of a complete configuration, with this draft's key and purpose.
 
         Args:
-            is_generated: True if RoleML has generated the roles. Each device is then a client under its
+            is_generated: True if RoleML has generated the roles. Each site is then a client under its
                 own name, and the weights and objects that the roles name are sent along.
             script: the training script to send.
         """
@@ -191,7 +191,7 @@ class Draft:
             modules=sorted({Path(path).parts[0].removesuffix(".py") for path in files}),
             files=files if self.key_file else {},
             short=with_released_names(plain(experiment.short)),
-            # generated roles have a schema, and the data of any other run are not those of the devices
+            # generated roles have a schema, and the data of any other run are not those of the sites
             predictor=plain(describe_model(experiment, read=is_generated)),
             used={name: path_by_content[code] for name, code in used.items() if code in path_by_content},
             honours=honours,
@@ -246,11 +246,11 @@ class Draft:
 def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any]) -> None:
     """Refuse the virtual clock, and warn of other settings for simulations, except the `noted` options."""
     if experiment.clock != "real":
-        raise CommandError("a submitted run has real devices, and so real time; remove 'clock: virtual'")
+        raise CommandError("a submitted run has real sites, and so real time; remove 'clock: virtual'")
     if experiment.track and "track" not in noted:
         logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
     if experiment.stack > 1 and "stack" not in noted:
-        logger.warning("'stack' has no effect on a submitted run; each device trains alone")
+        logger.warning("'stack' has no effect on a submitted run; each site trains alone")
     if experiment.devices and "devices" not in noted:
         logger.warning("simulated devices have no effect on a submitted run")
 
@@ -267,7 +267,7 @@ def _split_off_must_apply(config: Mapping[str, Any]) -> tuple[dict[str, Any], di
 
 
 def _honoured_rules(config: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the site rules that each role class lists in `honours`, unless only the devices have it."""
+    """Return the site rules that each role class lists in `honours`, unless only the sites have it."""
     rules = {}
     for name in sorted(set(map(class_of, roles_in(config)))):
         with suppress(Exception):  # a module may raise anything; the run reports that
@@ -287,12 +287,12 @@ def _require_commands(experiment: Experiment) -> None:
 
 
 def _actors_for_devices(fleet: FleetOptions, experiment: Experiment) -> list[str]:
-    """Return the actors of a handwritten configuration that run on devices, and not at the hub."""
+    """Return the actors of a handwritten configuration that run on sites, and not at the hub."""
     actors = match_actors(experiment.actor_names, fleet.actors)
     if not actors:
         raise CommandError(
-            f"no actor matches {fleet.actors}; name those for devices with fleet: {{actors: PATTERN}}"
+            f"no actor matches {fleet.actors}; name those for sites with fleet: {{actors: PATTERN}}"
         )
     if (fleet.at_least or 0) > len(actors):
-        raise CommandError(f"'at_least' is {fleet.at_least}, but only {len(actors)} actors run on devices")
+        raise CommandError(f"'at_least' is {fleet.at_least}, but only {len(actors)} actors run on sites")
     return actors

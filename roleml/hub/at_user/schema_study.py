@@ -1,4 +1,4 @@
-"""The schema of a submitted training from a study of all devices: an ordinary run, within their rules."""
+"""The schema of a submitted training from a study of all sites: an ordinary run, within their rules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from roleml.library.data.schema import Input, Schema
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.shared.usage import CommandError
 
-OWN_SCHEMA = "add 'schema: !include schema.json'; a device makes that file with: roleml data ITS_DATA --json"
+OWN_SCHEMA = "add 'schema: !include schema.json'; a site makes that file with: roleml data ITS_DATA --json"
 
 Options = Mapping[str, Any]
 
@@ -26,7 +26,7 @@ def has_noise(options: Options) -> bool:
 
 
 def secure_sum_threshold(options: Options) -> int:
-    """Return the number of devices without which the secure sums of a short form never end, or else 0."""
+    """Return the number of sites without which the secure sums of a short form never end, or else 0."""
     step = _update_steps(options).get("secure-sum")
     if step is None:
         return 0
@@ -49,7 +49,7 @@ def study_options(options: Options, min_count: int) -> dict[str, Any]:
     targets = listed(options.get("target"))
     if not targets:
         raise CommandError(
-            f"{options.get('data')} is not on this machine. If the devices have it as a table, name its "
+            f"{options.get('data')} is not on this machine. If the sites have it as a table, name its "
             f"'target', and a study of them finds the columns. For other data, {OWN_SCHEMA}"
         )
     if options.get("task") == "multilabel" and len(targets) == 1:
@@ -89,7 +89,7 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         """Return the study's descriptions of the columns that an option names."""
         for name in (name for name in listed(options.get(option)) if key_of(name) not in columns):
             raise CommandError(
-                f"{option!r} names {name!r}, which no device has shown; they have {some(study['columns'])}"
+                f"{option!r} names {name!r}, which no site has shown; they have {some(study['columns'])}"
             )
         return [columns[key_of(name)] for name in listed(options.get(option))]
 

@@ -78,9 +78,7 @@ def compile_for_sites(
         experiment = written.expanded_to(compile_run(plan, decide(plan, on_sites), on_sites))
     for actor in experiment.config["roles"]:
         if actor != CLIENTS and actor.startswith("client"):
-            raise CommandError(
-                f"'roles' changes {actor}, but the clients are now the devices; write {CLIENTS}"
-            )
+            raise CommandError(f"'roles' changes {actor}, but the clients are now the sites; write {CLIENTS}")
     experiment = experiment.changed(settings=role_settings)
     with blaming_options(document, folder, written.marks):
         experiment = validate_for_devices(experiment, plan, sample_data)
@@ -186,7 +184,7 @@ def _find_format(plan: Plan, sample: Any) -> tuple[SampleFormat, Data | None]:
         if schema:
             return SampleFormat(schema), None
         if earlier is None:
-            raise NoSampleError(f"{error}. If only the devices have the data, {OWN_SCHEMA}") from error
+            raise NoSampleError(f"{error}. If only the sites have the data, {OWN_SCHEMA}") from error
         stored = format_of_stored_model(plan)
         if stored is None:
             text = f"had another loss or other options for its data; repeat them, or {SAMPLE_ADVICE}"

@@ -223,7 +223,7 @@ class Preparation:
             study = draft.as_study(study_options(draft.options, min_count))
             number = _queue_first_run(client, study.submission())
             self._say(
-                f"run {number} is a study of the devices' columns, categories and scales; the training "
+                f"run {number} is a study of the sites' columns, categories and scales; the training "
                 "follows it"
             )
         to_continue = f"to continue, add --study {number}"
@@ -288,7 +288,7 @@ def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
         raise CommandError("the model of 'start_from' keeps its own columns and scales; remove --study")
     if not is_requested and has_noise(options):
         raise CommandError(
-            "this run has noise, and a study of the devices would reveal exact means without it. To allow "
+            "this run has noise, and a study of the sites would reveal exact means without it. To allow "
             "that, add --study; else add 'schema: !include schema.json', and make that file from public or "
             "invented rows: roleml data SAMPLE --json"
         )
@@ -296,7 +296,7 @@ def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
 
 def _reason_against_study(client: HubClient, draft: Draft) -> str:
     """Return the reason not to start a study that the user has not asked for, or "" if there is none."""
-    advice = "; --study finds those of all devices"
+    advice = "; --study finds those of all sites"
     if draft.from_python:
         advice = "; list all of them in 'types'"
     if has_noise(draft.options):
@@ -308,12 +308,12 @@ def _reason_against_study(client: HubClient, draft: Draft) -> str:
     except MsgConnectionError:
         return "the hub is offline"
     if online < max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options)):
-        return f"too few devices are online{advice}"
+        return f"too few sites are online{advice}"
     return ""
 
 
 def _matching_sites(client: HubClient, draft: Draft) -> list[DeviceView]:
-    """Return the hub's devices whose names and labels fit a draft's section `fleet`."""
+    """Return the hub's sites whose names and labels fit a draft's section `fleet`."""
     fleet = draft.fleet
     return [
         site

@@ -40,7 +40,7 @@ def changed_data_warning(sites: Sequence[str]) -> str:
 
 
 class PartChecksum:
-    """The checksum of a device's data in one run. A change remains known, even if it is undone later."""
+    """The checksum of a site's data in one run. A change remains known, even if it is undone later."""
 
     def __init__(self, folder: Path, configs: Mapping[str, Any], secret: str) -> None:
         self._first = folder / "first-checksum"

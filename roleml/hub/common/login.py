@@ -1,4 +1,4 @@
-"""The name and the broker URL of a device, a user or the hub."""
+"""The name and the broker URL of a site, a user or the hub."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The values that the hub, its devices and its users exchange.
+"""The values that the hub, its sites and its users exchange.
 
-They travel as plain mappings. A receiver ignores fields that it does not know, so devices can be upgraded one
+They travel as plain mappings. A receiver ignores fields that it does not know, so sites can be upgraded one
 by one. Give each new field a default.
 """
 
@@ -19,7 +19,7 @@ HUB = "hub"
 HUB_ROLE = RoleInstanceID(HUB, "hub")
 #: The states of a run that has not ended. The others are finished, failed, stopped and refused.
 OPEN = ("queued", "running")
-#: The interval of a device's check-ins with and without a run. The hub's event `changed` shortens the wait.
+#: The interval of a site's check-ins with and without a run. The hub's event `changed` shortens the wait.
 BUSY_S = 1.0
 IDLE_S = 10.0
 #: The most bytes of a file in one answer.
@@ -48,13 +48,13 @@ class Activity:
     metrics: dict[str, float] = field(default_factory=dict)
     #: the size of the messages that this process has sent
     nbytes: int = 0
-    #: true if the device's data differ from those with which the run began
+    #: true if the site's data differ from those with which the run began
     data_changed: bool = False
-    #: the last error, as long as all work of the device for this run has failed
+    #: the last error, as long as all work of the site for this run has failed
     failure: str = ""
     #: only from the server: a regular expression for the names of the run's queues
     queue_filter: str = ""
-    #: only from the server of a finished training: the devices that have no update in the model
+    #: only from the server of a finished training: the sites that have no update in the model
     without_update: list[str] = field(default_factory=list)
     #: only from the server: see `Progress.batches`
     batches: str = ""
@@ -66,7 +66,7 @@ class SiteDescription:
 
     #: the names of its data sets; `*` stands for any name
     data: list[str] = field(default_factory=list)
-    #: its rules, as a device's file would have them, but without the names of removed columns
+    #: its rules, as a site's file would have them, but without the names of removed columns
     rules: dict[str, Any] = field(default_factory=dict)
     #: the data sets from which the rule `columns` removes some
     restricted: list[str] = field(default_factory=list)
@@ -76,47 +76,47 @@ class SiteDescription:
 
 @dataclass(frozen=True)
 class CheckIn:
-    """The state of a device. Runs are named by their tokens."""
+    """The state of a site. Runs are named by their tokens."""
 
     version: str = ""
     labels: list[str] = field(default_factory=list)
     max_runs: int = 1
-    #: the reason why the device does not work at the moment
+    #: the reason why the site does not work at the moment
     paused: str = ""
-    #: the reason for refusing each run; empty if the device accepts it
+    #: the reason for refusing each run; empty if the site accepts it
     verdicts: dict[str, str] = field(default_factory=dict)
     parts: dict[str, Activity] = field(default_factory=dict)
     #: its public key, if it has made one, and the fingerprint of the last `Orders.keys`
     key: str = ""
     keys_seen: str = ""
-    #: the runs that wait for the approval of the device's owner; they have no verdict yet
+    #: the runs that wait for the approval of the site's owner; they have no verdict yet
     unapproved: list[str] = field(default_factory=list)
     #: the lowest `min_count` that it accepts
     min_count: int = 1
     #: its description, and the users who may read it; None stands for all users
     site: SiteDescription | None = None
     works_for: list[str] | None = None
-    #: the devices whose keys its owner has yet to accept; None without keys, and in earlier versions
+    #: the sites whose keys its owner has yet to accept; None without keys, and in earlier versions
     unaccepted_keys: list[str] | None = None
 
 
 @dataclass(frozen=True)
 class Assignment:
-    """A run that a device is asked about, or takes part in."""
+    """A run that a site is asked about, or takes part in."""
 
     number: int
     owner: str
     #: the secret from which the run's names at the broker are made
     token: str
-    #: the device of each actor; other actors run at the hub. Empty while the run is queued
+    #: the site of each actor; other actors run at the hub. Empty while the run is queued
     hosts: dict[str, str] = field(default_factory=dict)
-    #: whether the server waits for devices that are away
+    #: whether the server waits for sites that are away
     waits: bool = True
-    #: for each label by which the run divides its devices, those that had it at the start
+    #: for each label by which the run divides its sites, those that had it at the start
     labelled: dict[str, list[str]] = field(default_factory=dict)
-    #: the devices that may take part in a queued run; only for a device whose owner decides about runs
+    #: the sites that may take part in a queued run; only for a site whose owner decides about runs
     candidates: list[str] | None = field(default=None, compare=False)
-    #: only for the hub: the highest `min_count` that each device has had during the run, if it is above 1
+    #: only for the hub: the highest `min_count` that each site has had during the run, if it is above 1
     min_counts: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -126,12 +126,12 @@ class Assignment:
 
 @dataclass(frozen=True)
 class Orders:
-    """All runs that concern a device. It ends its part of any other run."""
+    """All runs that concern a site. It ends its part of any other run."""
 
     runs: list[Assignment] = field(default_factory=list)
-    #: the reason why the hub does not admit the device
+    #: the reason why the hub does not admit the site
     refusal: str = ""
-    #: the public keys of all devices, unless the device has seen them
+    #: the public keys of all sites, unless the site has seen them
     keys: dict[str, str] | None = None
 
 
@@ -149,16 +149,16 @@ class RunView:
     metrics: dict[str, float] = field(default_factory=dict)
     seconds: float = 0.0
     hosts: dict[str, str] = field(default_factory=dict)
-    #: the number of its devices that are at work; after a training, without those that have no update in it
+    #: the number of its sites that are at work; after a training, without those that have no update in it
     present: int = 0
-    #: the state of each device that the run waits for
+    #: the state of each site that the run waits for
     waiting: dict[str, str] = field(default_factory=dict)
     hanging: list[str] = field(default_factory=list)
     refusals: dict[str, str] = field(default_factory=dict)
-    #: the devices that have not yet said whether they accept the run
+    #: the sites that have not yet said whether they accept the run
     undecided: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    #: the last error of each device that has failed in every round
+    #: the last error of each site that has failed in every round
     failures: dict[str, str] = field(default_factory=dict)
     #: the time of its submission in seconds since 1970, if the hub knows it
     submitted: float | None = None
@@ -172,7 +172,7 @@ class RunView:
 
 @dataclass(frozen=True)
 class DeviceView:
-    """A device, as a user sees it."""
+    """A site, as a user sees it."""
 
     name: str
     #: free, busy, paused, offline or invited
@@ -193,14 +193,14 @@ class Overview:
     user: str
     runs: list[RunView] = field(default_factory=list)
     devices: list[DeviceView] = field(default_factory=list)
-    #: the devices in the hub's file that have never joined
+    #: the sites in the hub's file that have never joined
     invited: list[str] = field(default_factory=list)
     #: False for a hub of an earlier release, whose runs do not store the caveats of their sites
     stores_caveats: bool = False
 
     @property
     def all_devices(self) -> list[DeviceView]:
-        """The devices that have joined, followed by those that are only invited."""
+        """The sites that have joined, followed by those that are only invited."""
         return [*self.devices, *(DeviceView(name, "invited", "has not joined") for name in self.invited)]
 
 

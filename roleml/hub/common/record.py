@@ -1,4 +1,4 @@
-"""The record of a device or of the hub: a file with one event in each line, to which lines are only added.
+"""The record of a site or of the hub: a file with one event in each line, to which lines are only added.
 
 Each line has the SHA-256 of the line before it. So a changed or deleted line is noticed, unless all later
 lines are rewritten too.
@@ -39,7 +39,7 @@ class Line:
     use: Use | None = None
     #: a hash of the token under which the run has begun
     part: str = ""
-    #: the bytes that the device has sent for the run so far, and the epsilon that the run has spent
+    #: the bytes that the site has sent for the run so far, and the epsilon that the run has spent
     nbytes: int | None = None
     epsilon: float | None = None
     #: set by `Record.add`: the local time in ISO 8601, and the hash of the line before

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-#: the remark after each fact that the device cannot verify
+#: the remark after each fact that the site cannot verify
 HUBS_WORD = "(on the hub's word)"
 
 
@@ -14,15 +14,15 @@ class Use:
 
     #: the classes of the roles at this site
     roles: list[str] = field(default_factory=list)
-    #: the device's path of each data set that the run reads, by its name
+    #: the site's path of each data set that the run reads, by its name
     data: dict[str, str] = field(default_factory=dict)
     #: the columns that it names; None if it takes all that the site's rules allow
     columns: list[str] | None = None
     #: phrases such as `secure-sum` and `min_count 5`; empty if the run has no protection
     protection: list[str] = field(default_factory=list)
-    #: the most that the noise of this device would cost; None if the device adds none
+    #: the most that the noise of this site would cost; None if the site adds none
     epsilon: float | None = None
-    #: true if the run has a signature that the device trusts, so that it may bring any code
+    #: true if the run has a signature that the site trusts, so that it may bring any code
     signed: bool = False
     #: the SHA-256 of the submission, if its code may only run after the owner has trusted this very one
     code_digest: str = ""
@@ -51,13 +51,14 @@ class Use:
         """Return labelled lines for the owner of the site."""
         code = "only installed code"
         if self.signed:
-            code = "its own, signed, with all rights of the device"
+            code = "its own, signed, with all rights of the site"
         other_sites = "the hub has not named them"
         if self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
         columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
-        epsilon = "the device adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
+        epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
+        protection = "; ".join(self.protection).replace("this device", "this site")  # see `Noise.__str__`
         return [
             ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
             ("model", self.model),
@@ -69,6 +70,6 @@ class Use:
             ("data", ", ".join(self.data) or "none"),
             ("reader", self.reader),
             ("columns", columns),
-            ("protection", "; ".join(self.protection) or "none"),
+            ("protection", protection or "none"),
             ("epsilon", epsilon),
         ]

@@ -1,4 +1,4 @@
-"""Runs and devices in words, for the console and for the page."""
+"""Runs and sites in words, for the console and for the page."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MOST_CLASSES = 20
 
 
 def progress_cells(run: RunView) -> list[str]:
-    """Return the position, the main metric, the devices and the duration. Each may be empty."""
+    """Return the position, the main metric, the sites and the duration. Each may be empty."""
     metric = ""
     if run.metrics:
         accuracies = [name for name in run.metrics if "accuracy" in name]
@@ -31,7 +31,7 @@ def progress_cells(run: RunView) -> list[str]:
         metric = f"{name} {run.metrics[name]:.4g}"
     if not run.hosts:
         return [run.position, metric, "", ""]
-    return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'device')}", clock(run.seconds)]
+    return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'site')}", clock(run.seconds)]
 
 
 def describe_classes(classes: Sequence[str]) -> str:
@@ -49,7 +49,7 @@ def state_and_refusals(run: RunView) -> list[str]:
         if effect and machine == HUB and run.state == "failed":
             reason = effect
         origin = run.hosts.get(actor, machine)
-        if origin in run.refusals:  # that device has a line of its own
+        if origin in run.refusals:  # that site has a line of its own
             origin = machine
         causes[origin] = cause
     return [
@@ -75,7 +75,7 @@ def plain_error(text: str) -> str:
 
 
 def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
-    """Return lines with the reason for a run's state, its refusals and warnings, and the awaited devices."""
+    """Return lines with the reason for a run's state, its refusals and warnings, and the awaited sites."""
     verb = "waiting for" if run.state in OPEN else "not yet ended on"
     lines = state_and_refusals(run)
     if not run.reason:  # the first line would only repeat the state
@@ -94,7 +94,7 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
     if not runs:
         return ["no runs; 'roleml submit FILE' queues one"]
     rows = [[str(run.number), run.owner, run.name, run.state, *progress_cells(run)] for run in runs]
-    head, *rest = align_columns(["ID WHO NAME STATE PROGRESS METRIC DEVICES TIME".split(), *rows])
+    head, *rest = align_columns(["ID WHO NAME STATE PROGRESS METRIC SITES TIME".split(), *rows])
     lines = [head]
     for run, row in zip(runs, rest, strict=True):
         lines += [row, *(printable(f"    {text}") for text in explain_state(run))]
@@ -102,11 +102,11 @@ def run_table(runs: Sequence[RunView]) -> list[str]:
 
 
 def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> list[str]:
-    """Return a row for each device. With `details`, its data sets and rules follow below it."""
+    """Return a row for each site. With `details`, its data sets and rules follow below it."""
     if not devices:
-        return ["no devices; 'roleml join' adds this machine"]
+        return ["no sites; 'roleml join' adds this machine"]
     rows = [[each.name, ",".join(each.labels), each.version, each.state, each.detail] for each in devices]
-    head, *rest = align_columns([["DEVICE", "LABELS", "VERSION", "STATE", ""], *rows])
+    head, *rest = align_columns([["SITE", "LABELS", "VERSION", "STATE", ""], *rows])
     lines = [head]
     for device, row in zip(devices, rest, strict=True):
         lines.append(row)
@@ -116,7 +116,7 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
 
 
 def device_details(device: DeviceView) -> list[tuple[str, str]]:
-    """Return labelled lines with a device's missing consent, data sets, rules and remaining budget."""
+    """Return labelled lines with a site's missing consent, data sets, rules and remaining budget."""
     lines = []
     if device.unaccepted_keys:
         lines.append(("keys", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
@@ -136,7 +136,7 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
 
 
 def status_lines(overview: Overview) -> list[str]:
-    """Return the devices, and the runs that have not ended."""
+    """Return the sites, and the runs that have not ended."""
     runs = [run for run in overview.runs if run.state in OPEN]
     lines = device_table(overview.all_devices)
     if runs:

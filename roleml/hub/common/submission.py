@@ -27,7 +27,7 @@ from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
-#: The name of the actor that records a run, and all names that no device may have.
+#: The name of the actor that records a run, and all names that no site may have.
 RECORDER = "hub-recorder"
 RESERVED = (HUB, CONDUCTOR, RECORDER, "server")
 #: The limits for the settings and code of a run, and for its weights.
@@ -75,11 +75,11 @@ FEATURES = (
 _FOR_EARLIER_VERSIONS = "this run needs a later RoleML for "
 #: Each machine makes the configurations of all actors, so a file of a large simulation would block them all.
 MOST_ACTORS = 10_000
-#: Placeholders in a study from the short form: all devices, the data with the following name, and the script.
+#: Placeholders in a study from the short form: all sites, the data with the following name, and the script.
 CLIENTS = ClientNames.ALL
 DATA = "$data:"
 SCRIPT = "$script"
-#: the beginning of the placeholder for the devices with a label: see `ClientNames.labelled`
+#: the beginning of the placeholder for the sites with a label: see `ClientNames.labelled`
 _LABELLED = f"{CLIENTS}@"
 #: The submitter's script among the files of a study.
 SCRIPT_FILE = "submitted-script.py"
@@ -107,7 +107,7 @@ class Study:
     name: str
     #: a complete configuration; each machine derives its actors from it
     config: dict[str, Any]
-    #: the actors that need a device; empty if each device is a client under its own name
+    #: the actors that need a site; empty if each site is a client under its own name
     actors: list[str]
     #: the configuration with all defaults, for `Run.settings`
     settings: Any = None
@@ -139,7 +139,7 @@ class Study:
 
     @cached_property
     def fleet(self) -> FleetOptions:
-        """The run's requirements for its devices."""
+        """The run's requirements for its sites."""
         return FleetOptions(**without_empty(self.config.get("fleet") or {}))
 
     @property
@@ -150,14 +150,14 @@ class Study:
 
     @property
     def labels(self) -> list[str]:
-        """The device labels that name the groups of a hierarchy in this run."""
+        """The site labels that name the groups of a hierarchy in this run."""
         if self.actors:
             return []
         patterns = [text.partition("/")[0] for text in self.texts if text.startswith(_LABELLED)]
         return sorted({pattern.removeprefix(_LABELLED) for pattern in patterns})
 
     def with_labels(self, labelled: Mapping[str, Sequence[str]]) -> Study:
-        """Return a copy whose configuration names the devices of each label, in place of the label."""
+        """Return a copy whose configuration names the sites of each label, in place of the label."""
         if not labelled:
             return self
         labels_by_device: dict[str, list[str]] = {}
@@ -167,7 +167,7 @@ class Study:
         return replace(self, config=_resolve_placeholders(self.config, _LABELLED, labels_by_device))
 
     def experiment(self, hosts: Mapping[str, str], code: Path = Path()) -> Experiment:
-        """Return the run as an experiment. `hosts` has each actor's device, and `code` the run's modules."""
+        """Return the run as an experiment. `hosts` has each actor's site, and `code` the run's modules."""
         config = self.config
         if not self.actors:
             config = _with_clients(config, list(hosts))
@@ -176,7 +176,7 @@ class Study:
     def configs(self, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
         """Return the configurations of the actors that take part, in the order of their start.
 
-        `hosts` has the device of each actor. An actor that needs a device and has none is left out.
+        `hosts` has the site of each actor. An actor that needs a site and has none is left out.
         """
         left_out = set(self.actors) - hosts.keys()
         ranks = self._ranks(hosts)
@@ -268,7 +268,7 @@ class Submission:
         """Raise CommandError if the code or the weights exceed their limit."""
         if len(self.content) > MOST_BYTES:
             raise CommandError(
-                f"a run may have {MOST_BYTES >> 20} MiB of settings and code; install the code on the devices"
+                f"a run may have {MOST_BYTES >> 20} MiB of settings and code; install the code on the sites"
             )
         if sum(map(len, self.weights.values())) > MOST_WEIGHT_BYTES:
             raise CommandError(
@@ -339,14 +339,14 @@ def _with_shuffling_of(client: int, roles: Mapping[str, Any]) -> Mapping[str, An
 
 
 def _with_clients(config: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
-    """Replace the numbered clients of the short form, and their pattern, by the devices."""
+    """Replace the numbered clients of the short form, and their pattern, by the sites."""
     others = [each for each in config["profiles"] if each["name"] != "client"]
     resolved = _resolve_placeholders(config, CLIENTS, dict.fromkeys(names, ()))
     return {**resolved, "profiles": [*({"name": name} for name in names), *others]}
 
 
 def _resolve_placeholders(value: Any, start: str, devices: Mapping[str, Sequence[str]]) -> Any:
-    """Replace the placeholders that begin with `start`, given the labels of each device."""
+    """Replace the placeholders that begin with `start`, given the labels of each site."""
     if isinstance(value, Mapping):
         return {
             _resolve_placeholders(key, start, devices): _resolve_placeholders(each, start, devices)

@@ -1,4 +1,4 @@
-"""The decision that a device has failed in every round of a run, although its process goes on."""
+"""The decision that a site has failed in every round of a run, although its process goes on."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from roleml.shared.replacing import replace_text
 
 #: the kinds of channels, from the least to the most telling
 _SERVICE, _TASK, _TRAINING = range(3)
-#: the errors of calls that the server has cancelled, or that arrive while the device starts or stops
+#: the errors of calls that the server has cancelled, or that arrive while the site starts or stops
 _NOT_THE_DEVICES_FAULT = (
     "",
     "TaskCancelledError",
@@ -25,13 +25,13 @@ _NOT_THE_DEVICES_FAULT = (
 
 
 class FailureWatch:
-    """An observer of a device's answers, which reports an error as long as all its work has failed.
+    """An observer of a site's answers, which reports an error as long as all its work has failed.
 
-    The work is the training. Until the device is asked to train, its other tasks count, or else its
-    services. So a device that cannot train has failed, even if it can test. Thread-safe.
+    The work is the training. Until the site is asked to train, its other tasks count, or else its
+    services. So a site that cannot train has failed, even if it can test. Thread-safe.
 
     Args:
-        roles: the roles that the run has at the device, by name.
+        roles: the roles that the run has at the site, by name.
         file: keeps the state for the next process of the same run.
         report: is called with the last error, or with an empty text after the first success.
     """
@@ -58,7 +58,7 @@ class FailureWatch:
             self._report(self._error)
 
     def observe(self, envelope: Envelope, censored: Body) -> None:
-        """Look at a message that leaves the device."""
+        """Look at a message that leaves the site."""
         rank = self._ranks.get((envelope.source[1], envelope.channel))
         if envelope.kind is not Kind.RESULT or rank is None:
             return

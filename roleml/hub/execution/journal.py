@@ -1,4 +1,4 @@
-"""A device's record of a run: the checksum of its data, its warnings, and its last metrics.
+"""A site's record of a run: the checksum of its data, its warnings, and its last metrics.
 
 The broker stores no events, so a new server asks for the metrics and warnings.
 """
@@ -81,12 +81,12 @@ class Journal(Role):
 
     @Service(expand=True)
     def data_checksum(self, _: RoleInstanceID) -> str | None:
-        """Return the checksum of the device's data. A dataset may read its files at any time."""
+        """Return the checksum of the site's data. A dataset may read its files at any time."""
         return self._checksum()
 
     @Service(expand=True)
     def data_sets(self, _: RoleInstanceID) -> list[str]:
-        """Return the names under which the device's file lists the data that this run reads."""
+        """Return the names under which the site's file lists the data that this run reads."""
         return self._data_sets
 
     @Service(expand=True)
@@ -127,7 +127,7 @@ def add_journal(
 
 
 def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
-    """Ask the journals of these actors for their checksums. Absent devices and earlier versions have none."""
+    """Ask the journals of these actors for their checksums. Absent sites and earlier versions have none."""
     return _ask_journals(asker, actors, "data-checksum", str)
 
 
@@ -153,7 +153,7 @@ def _ask_journals(asker: Role, actors: Iterable[str], service: str, expected: ty
 
 
 def used_data_sets(configs: Mapping[str, Any], paths: Mapping[str, str], study: Study) -> list[str]:
-    """Return the keys of a device's data `paths` that a run has asked for, and that its `configs` read.
+    """Return the keys of a site's data `paths` that a run has asked for, and that its `configs` read.
 
     Another name for the same path is left out.
     """

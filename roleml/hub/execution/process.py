@@ -65,7 +65,7 @@ from roleml.shared.units import ago
 
 logger = logging.getLogger("roleml.hub")
 
-#: The time for handlers when a device's run ends, and for devices to start if the server does not wait.
+#: The time for handlers when a site's run ends, and for sites to start if the server does not wait.
 STOP_S = 1.0
 START_S = 10.0
 
@@ -99,7 +99,7 @@ class RunProcess:
     """The actors of one run on this machine, from the submission in the folder of its part."""
 
     def __init__(self, folder: Path, job: Job, reporter: Reporter, placed: Assignment | None = None) -> None:
-        """`placed` has the devices of the actors if the job's run is still queued, as in a trial."""
+        """`placed` has the sites of the actors if the job's run is still queued, as in a trial."""
         placed = placed or job.assignment
         self._folder = folder
         self._job = job
@@ -124,7 +124,7 @@ class RunProcess:
         )
 
     def keep_rules(self) -> None:
-        """Make the rules of a device hold in this process, and censor all texts that it sends."""
+        """Make the rules of a site hold in this process, and censor all texts that it sends."""
         # this process runs in the folder of its part, from where a relative `folder` leads elsewhere
         settings = replace(self._job.settings, folder=str(self._folder.parent.parent))
         digest = self._submission.digest
@@ -142,7 +142,7 @@ class RunProcess:
         self._network.censor = self.censor.body
         self._tells_omissions = may_tell_omissions(settings, run)
         if settings.rules_of_process:
-            check_rules(settings, run, digest)  # they may have changed since the device accepted the run
+            check_rules(settings, run, digest)  # they may have changed since the site accepted the run
             impose(floors_for(settings, run), self._folder / "floors.json")
         if run.noise and run.noise.is_own and run.noise.epsilon:
             total = settings.epsilon.total if settings.epsilon else math.inf
@@ -184,13 +184,13 @@ class RunProcess:
             self._job = replace(self._job, settings=replace(settings, script=script))
 
     def take_part(self) -> None:
-        """Start the actor of a device, and answer the server's calls until a signal ends the process."""
+        """Start the actor of a site, and answer the server's calls until a signal ends the process."""
         (name,) = self._local_actor_names()
         with rng_state.seeded_as(name, self._study.seed_name(name, self._hosts)):
             self._serve()
 
     def _serve(self) -> None:
-        """Build and start the device's actor, with the journal that the server asks, and wait for its end."""
+        """Build and start the site's actor, with the journal that the server asks, and wait for its end."""
         self.build_actors()
         ((name, actor),) = self._actors.items()
         roles = {key: role for key, role in actor.roles.items() if key in self._configs[name]["roles"]}

@@ -57,12 +57,12 @@ from roleml.shared.collections.nested import value_at
 
 STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
-#: that no longer waits for all devices takes the second time.
+#: that no longer waits for all sites takes the second time.
 RECORDER_S = 60.0
 HURRIED_S = 5.0
 #: The time for the last lines of the logs, which actors send in batches.
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
-#: the roles whose rounds can wait for devices
+#: the roles whose rounds can wait for sites
 _WAITING = (BaseCoordinator, EdgeAggregator)
 
 
@@ -126,7 +126,7 @@ class Server(ExitStack):
                 role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
 
     def _add_details(self, configs: Mapping[str, Any], run: Run) -> None:
-        """Record in a run's metadata its number, submitter and devices, and the hub's data checksum."""
+        """Record in a run's metadata its number, submitter and sites, and the hub's data checksum."""
         assignment = self._assignment
         run.name = self._study.name
         run.command = f"roleml submit {self._experiment.path.name}"
@@ -160,7 +160,7 @@ class Server(ExitStack):
         time.sleep(LAST_LOGS_S)
         recording.finish(timeout_s)
         answers = recording.actor.reports_of(configs)
-        needed = configs if self._assignment.waits else self._actors  # otherwise, devices may fail
+        needed = configs if self._assignment.waits else self._actors  # otherwise, sites may fail
         check_finished({name: each for name, each in answers.items() if name in needed})
         online = self._online_in(answers)
         self._record_site_data(conductor, online)
@@ -171,10 +171,10 @@ class Server(ExitStack):
         if changed:
             warnings.append(changed_data_warning(changed))
         if not self._assignment.waits:
-            warnings.append("some rounds went on without devices that had failed or were away")
+            warnings.append("some rounds went on without sites that had failed or were away")
         missing = sorted(set(self._study.actors) - configs.keys())
         if missing:
-            warnings.append(f"there was no device for {', '.join(missing)}")
+            warnings.append(f"there was no site for {', '.join(missing)}")
         self._outcome = replace(
             outcome,
             actors=len(configs),
@@ -224,7 +224,7 @@ class Server(ExitStack):
             add_notes(self._folder, (), caveats)
 
     def _online_in(self, reports: Mapping[str, Any]) -> list[str]:
-        """Return the actors on devices that have answered a request for their status reports."""
+        """Return the actors on sites that have answered a request for their status reports."""
         return [name for name in self._assignment.hosts if isinstance(reports.get(name), dict)]
 
     def _record_omissions(self, asker: Role, online: list[str]) -> None:
@@ -234,7 +234,7 @@ class Server(ExitStack):
         self._omissions |= {hosts[name]: omits for name, omits in told.items()}
 
     def _record_site_data(self, asker: Role, online: list[str]) -> None:
-        """Ask the devices of the `online` actors for the names and checksums of their data."""
+        """Ask the sites of the `online` actors for the names and checksums of their data."""
         hosts = self._assignment.hosts
         data_sets = {hosts[name]: names for name, names in data_set_names(asker, online).items()}
         self._run.details[SITE_DATA_SETS] = self._run.details.get(SITE_DATA_SETS, {}) | data_sets
@@ -243,11 +243,11 @@ class Server(ExitStack):
         self._run.save()
 
     def _keep_best_model_if_stopped(self, _: object, error: object, *__: object) -> None:
-        """If the run is stopped, end the roles that would wait for its devices, and keep the best model."""
+        """If the run is stopped, end the roles that would wait for its sites, and keep the best model."""
         if not isinstance(error, KeyboardInterrupt):
             return
         for actor in self._actors.values():
-            with suppress(RuntimeError):  # it has started already, unless it still waited for devices
+            with suppress(RuntimeError):  # it has started already, unless it still waited for sites
                 actor.start()
             busy = [role for role, handlers in reversed(actor.report()["running"].items()) if handlers]
             for name in busy:

@@ -174,7 +174,7 @@ class Supervisor:
             with contextlib.suppress(OSError, ValueError, TypeError):  # a damaged job is written again
                 Job.read(folder)
         if self._record is not None:
-            with contextlib.suppress(OSError):  # the device refuses each run, and says why
+            with contextlib.suppress(OSError):  # the site refuses each run, and says why
                 self._record.lines()
 
     def want(self, runs: Sequence[tuple[Assignment, Packed]]) -> None:
@@ -262,7 +262,7 @@ class Supervisor:
         """Tell whether the owner has stopped a run. That takes effect even while the hub is offline."""
         try:
             return self._record is not None and self._record.is_stopped(run)
-        except OSError:  # the device refuses the run at its next check-in
+        except OSError:  # the site refuses the run at its next check-in
             return False
         except CommandError:  # a line of a later format may be the owner's order to stop
             return True

@@ -32,7 +32,7 @@ def any_noise_advice(run: Proposal) -> str:
 
 
 def site_noise_advice(settings: DeviceSettings, run: Proposal) -> str:
-    """Return the change with which the device adds noise for the whole site, in a secure sum if needed."""
+    """Return the change with which the site adds noise for the whole site, in a secure sum if needed."""
     steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
     if settings.has_keys or (settings.requires and settings.requires.secure_sum):
         steps += ", secure-sum"

@@ -34,7 +34,7 @@ class Charge:
 
 
 class Ledger:
-    """The charges in the folder of a device, by the digest of each run's submission.
+    """The charges in the folder of a site, by the digest of each run's submission.
 
     Any process may use it. Its methods raise OSError, or ValueError if the file is damaged or has a later
     format.

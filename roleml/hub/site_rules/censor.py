@@ -1,4 +1,4 @@
-"""The censor for all errors, warnings and logs that leave a device.
+"""The censor for all errors, warnings and logs that leave a site.
 
 Nobody can list all messages that may quote a cell, since any library can raise one. So the censor lists what
 may leave: the phrases in RoleML's own source, and public names such as those of columns and roles. It
@@ -27,7 +27,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
 
 HIDDEN = "…"
-_REST_IN_LOG = " (the device's own log has the rest)"
+_REST_IN_LOG = " (the site's own log has the rest)"
 #: The packages whose messages may have cells, or numbers that describe single rows.
 _READING = tuple(
     f"roleml.library.{name}."
@@ -53,7 +53,7 @@ def without_paths(text: str) -> str:
 
 
 def public_check_in(check_in: CheckIn, folder: Path) -> CheckIn:
-    """Return the state of a device without local paths. The device's own process reads no cells."""
+    """Return the state of a site without local paths. The site's own process reads no cells."""
 
     def public(text: str) -> str:
         return without_paths(text.replace(str(folder), HIDDEN))  # its name may have spaces

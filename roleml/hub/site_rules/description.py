@@ -24,7 +24,7 @@ def describe_site(settings: DeviceSettings) -> SiteDescription:
         own_rules = [rule for rule_path, rule in column_rules(settings) if rule_path == path]
         if own_rules:
             restricted.append(name)
-        if own_rules and find_spec("numpy"):  # without it, the device cannot read tables
+        if own_rules and find_spec("numpy"):  # without it, the site cannot read tables
             columns[name] = _usable_columns(own_rules)
     rules = {
         "min_count": settings.rules_in_force.get("min_count"),

@@ -67,7 +67,7 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
 
 
 def require_secure_sum(run: Proposal) -> None:
-    """Raise ValueError if the library's clients would withhold all answers, as the device has keys."""
+    """Raise ValueError if the library's clients would withhold all answers, as the site has keys."""
     clients = (*_TRAINERS, "statistics-client", "tree-client")
     if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
         raise ValueError(f"it has signing keys, so it answers only in secure sums; {secure_sum_advice(run)}")
@@ -147,9 +147,9 @@ def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> 
     noise = run.noise
     assert budget is not None
     if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
-        yield f"needs noise that this device adds for the whole site; {site_noise_advice(settings, run)}"
+        yield f"needs noise that this site adds for the whole site; {site_noise_advice(settings, run)}"
     if noise is None or not _adds_noise(run):
-        yield "needs noise that this device adds; train a torch model with 'epsilon' and 'of: records'"
+        yield "needs noise that this site adds; train a torch model with 'epsilon' and 'of: records'"
         return
     if noise.epsilon is None:
         yield "needs a limit for the run; give 'noise' an 'epsilon', without 'together'"
@@ -217,7 +217,7 @@ def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Ite
     if any(is_class(role, "tree-client") for role in trainers):
         yield "needs noise, which trees do not have; train another model"
     if wanted.at == "clients" and (is_study or not _adds_noise(run)):
-        yield f"needs noise that this device adds; write 'epsilon' with 'of: records', or {example}"
+        yield f"needs noise that this site adds; write 'epsilon' with 'of: records', or {example}"
     has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
     if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
         yield f"needs noise; {any_noise_advice(run)}"
@@ -257,7 +257,7 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
 
 
 def _has_strong_noise(settings: DeviceSettings, run: Proposal) -> bool:
-    """Tell whether the device's own noise protects each row. Leaving out rare ones would then weaken it."""
+    """Tell whether the site's own noise protects each row. Leaving out rare ones would then weaken it."""
     if run.noise is None or not _adds_noise(run):
         return False
     is_strong = (run.noise.epsilon or math.inf) <= STRONG_EPSILON and run.noise.delta <= STRONG_DELTA
@@ -357,10 +357,10 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
 
 
 def describe_rules(settings: DeviceSettings) -> Iterator[str]:
-    """Yield the lines that tell the owner of a starting device what its rules are."""
+    """Yield the lines that tell the owner of a starting site what its rules are."""
     if not set(settings.rules_in_force) - {"max_seconds"}:
         yield (
-            "this device has no rules for its data: whoever submits a run can read every value in them, "
+            "this site has no rules for its data: whoever submits a run can read every value in them, "
             "also names and identifiers. To limit that, set 'min_count', 'columns', 'requires' or 'epsilon' "
             "in its file"
         )

@@ -1,6 +1,6 @@
-"""The signing keys that devices make themselves, and whose public halves the hub passes on.
+"""The signing keys that sites make themselves, and whose public halves the hub passes on.
 
-A device accepts the first key of each of its `sites`. Any other key needs the consent of its owner. The hub
+A site accepts the first key of each of its `sites`. Any other key needs the consent of its owner. The hub
 could forge first keys, so the owners compare the fingerprint of all keys on another way.
 """
 
@@ -27,9 +27,9 @@ from roleml.shared.usage import CommandError
 logger = logging.getLogger("roleml.hub")
 
 KEY_LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")
-#: The file with the names of all devices of which a key was ever accepted.
+#: The file with the names of all sites of which a key was ever accepted.
 _MET = "met.txt"
-#: The device writes a `KeyChange` to the first file. The owner answers with its fingerprint in the second.
+#: The site writes a `KeyChange` to the first file. The owner answers with its fingerprint in the second.
 _CHANGE = "change.json"
 _CONSENT = "consent.txt"
 
@@ -51,11 +51,11 @@ class KeyChange:
 
 
 def pending_key_change(device_folder: Path) -> KeyChange | None:
-    """Return the change of keys to which the owner of a device has yet to consent, if there is one."""
+    """Return the change of keys to which the owner of a site has yet to consent, if there is one."""
     file = device_folder / OWN_KEYS / _CHANGE
     try:
         change = from_mapping(KeyChange, checked_content(json.loads(file.read_bytes()), file))
-    except (FileNotFoundError, ValueError, TypeError):  # the device writes a damaged file again at its start
+    except (FileNotFoundError, ValueError, TypeError):  # the site writes a damaged file again at its start
         return None
     if _read_consent(file.parent) == change.fingerprint:
         return None
@@ -63,10 +63,10 @@ def pending_key_change(device_folder: Path) -> KeyChange | None:
 
 
 def consent_to_keys(device_folder: Path, confirmed_fingerprint: str) -> KeyChange:
-    """Let a device accept the pending change of keys. Raises CommandError if it has another fingerprint."""
+    """Let a site accept the pending change of keys. Raises CommandError if it has another fingerprint."""
     change = pending_key_change(device_folder)
     if change is None:
-        raise CommandError(f"no keys wait for your consent at the device in {device_folder}")
+        raise CommandError(f"no keys wait for your consent at the site in {device_folder}")
     if confirmed_fingerprint.strip().lower() != change.fingerprint:
         raise CommandError(
             f"the keys that the hub has passed on have another fingerprint, {change.fingerprint}; "
@@ -85,7 +85,7 @@ def _read_consent(keys_folder: Path) -> str:
 
 
 class Keyring:
-    """A device's folder for `ROLEML_KEYS`: its own key, and the public keys that it has accepted.
+    """A site's folder for `ROLEML_KEYS`: its own key, and the public keys that it has accepted.
 
     It does nothing while the settings have no `sites`. For one thread at a time.
     """
@@ -99,15 +99,15 @@ class Keyring:
         #: the keys that the hub has passed on, and their fingerprint; None until it has
         self._offered: dict[str, str] | None = None
         self._seen = ""
-        #: the devices whose offered keys are not accepted
+        #: the sites whose offered keys are not accepted
         self._doubted: set[str] = set()
 
     def open(self, settings: DeviceSettings) -> None:
-        """Read the keys, after making the device's own if it has none. Raises CommandError and OSError."""
+        """Read the keys, after making the site's own if it has none. Raises CommandError and OSError."""
         if self._own or not settings.sites:
             return
         if {**os.environ, **settings.environment}.get(KEYS):
-            raise CommandError(f"with 'sites', a device makes its own key; remove 'sites', or unset {KEYS}")
+            raise CommandError(f"with 'sites', a site makes its own key; remove 'sites', or unset {KEYS}")
         require_cryptography("signing keys")
         from roleml.library.secure.identity import read_identity, read_public, write_keys
 
@@ -130,7 +130,7 @@ class Keyring:
         self._own = self._accepted[name]
 
     def check_in_fields(self, settings: DeviceSettings) -> dict[str, Any]:
-        """Return the fields of `CheckIn` about keys: the device's own, the last offer, and the unaccepted."""
+        """Return the fields of `CheckIn` about keys: the site's own, the last offer, and the unaccepted."""
         try:
             self.open(settings)
         except (CommandError, OSError) as error:  # 'sites' was added after the start
@@ -167,7 +167,7 @@ class Keyring:
         return before != self._doubted
 
     def refusal(self, devices: Iterable[str]) -> str:
-        """Return the reason why the device takes no part in a run with these devices, or an empty text."""
+        """Return the reason why the site takes no part in a run with these sites, or an empty text."""
         names = _join_sorted(self._doubted.intersection(devices))
         return names and f"its owner has not accepted the new signing key of {names} (--accept-keys)"
 
@@ -192,7 +192,7 @@ class Keyring:
         if summary:
             change = KeyChange(summary, fingerprint(wanted))
             text = (
-                f"the hub passes on other signing keys ({summary}). This device takes no part in runs with a "
+                f"the hub passes on other signing keys ({summary}). This site takes no part in runs with a "
                 "key that you have not accepted. If the other sites confirm this fingerprint: "
                 f"roleml runs {settings.own_folder} --accept-keys {change.fingerprint}"
             )

@@ -1,4 +1,4 @@
-"""The fit between the devices of a run and its architecture, which was laid out without knowing them."""
+"""The fit between the sites of a run and its architecture, which was laid out without knowing them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _AGGREGATOR = "roleml.library.architectures.hierarchy.EdgeAggregator"
 
 
 def placement_problem(study: Study, machine: str, hosts: Mapping[str, str]) -> str:
-    """Return the reason why a device has no place in a run, or why the hub cannot run it with `hosts`."""
+    """Return the reason why a site has no place in a run, or why the hub cannot run it with `hosts`."""
     if study.actors:
         return ""
     if machine == HUB:
@@ -25,7 +25,7 @@ def placement_problem(study: Study, machine: str, hosts: Mapping[str, str]) -> s
 
 
 def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
-    """Return the devices of each lowest aggregator of a hierarchy."""
+    """Return the sites of each lowest aggregator of a hierarchy."""
     if study.actors:
         return {}
     groups = {}
@@ -39,31 +39,31 @@ def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
 
 
 def _problems_of_device(study: Study, name: str) -> Iterator[str]:
-    """Yield the reasons why a device does not fit into the run's actors, groups or gossip graph."""
+    """Yield the reasons why a site does not fit into the run's actors, groups or gossip graph."""
     others = one_by_one(each for each in study.config["profiles"] if each["name"] != "client")
     if any(each["name"] == name for each in others):
-        yield f"the run has another actor named {name}; rename the device, or leave it out with --devices"
+        yield f"the run has another actor named {name}; rename the site, or leave it out with --devices"
     groups = groups_in(study, [name])
     own = [actor for actor, devices in groups.items() if devices]
     if groups and not own:
         yield "it is in no group of the run's 'aggregators'; add its name or one of its labels there"
     if len(own) > 1:
-        yield f"it is in the groups of {own[0]} and {own[1]}; give each device one group in 'aggregators'"
+        yield f"it is in the groups of {own[0]} and {own[1]}; give each site one group in 'aggregators'"
     edges = _gossip_graph(study).get("graph")
     if isinstance(edges, list) and not any(name in edge for edge in edges):
         yield "no edge of the run's 'graph' has its name; add one"
 
 
 def _problems_of_fleet(study: Study, devices: list[str]) -> Iterator[str]:
-    """Yield the reasons why the chosen devices cannot fill the run's groups or gossip graph."""
+    """Yield the reasons why the chosen sites cannot fill the run's groups or gossip graph."""
     if not devices:  # the run is queued
         return
     for actor, members in groups_in(study, devices).items():
         least = options_of(_aggregator_config(study, actor)).get("at_least", 1)
         if len(members) < least:
             yield (
-                f"{actor} needs {counted(least, 'device')}, and has {len(members)} of {', '.join(devices)}; "
-                "correct 'aggregators', or wait for more devices with 'at_least' in 'fleet'"
+                f"{actor} needs {counted(least, 'site')}, and has {len(members)} of {', '.join(devices)}; "
+                "correct 'aggregators', or wait for more sites with 'at_least' in 'fleet'"
             )
     graph = _gossip_graph(study)
     if graph:
@@ -72,7 +72,7 @@ def _problems_of_fleet(study: Study, devices: list[str]) -> Iterator[str]:
         try:
             checked_neighbours(sorted(devices), graph, options_of(_peer_config(study)).get("merger"))
         except ValueError as error:
-            yield f"with the devices {', '.join(devices)}: {error}"
+            yield f"with the sites {', '.join(devices)}: {error}"
 
 
 def _aggregator_config(study: Study, actor: str) -> object:

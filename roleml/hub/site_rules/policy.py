@@ -247,7 +247,7 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
 
 
 def _study_with_labels(settings: DeviceSettings, assignment: Assignment, submission: Submission) -> Study:
-    """Return the study with its labels resolved. While it is queued, a device knows only its own labels."""
+    """Return the study with its labels resolved. While it is queued, a site knows only its own labels."""
     if assignment.hosts:
         return submission.study.with_labels(assignment.labelled)
     return submission.study.with_labels({label: [settings.name or HUB] for label in settings.labels})
@@ -256,7 +256,7 @@ def _study_with_labels(settings: DeviceSettings, assignment: Assignment, submiss
 def require_sums(roles: Mapping[str, type | None]) -> None:
     """Raise ValueError unless the class of each role itself declares `answers_in_sums`.
 
-    A device with signing keys asks this of unsigned runs, in the run's process, which has the classes.
+    A site with signing keys asks this of unsigned runs, in the run's process, which has the classes.
     """
     for name, cls in roles.items():
         if cls is None or vars(cls).get("answers_in_sums") is not True:
@@ -329,7 +329,7 @@ def runs_script(config: Mapping[str, Any]) -> bool:
 
 
 def _data_prefix(text: str, study: Study) -> str | None:
-    """Return the placeholder for the devices' data with which `text` begins, or None if there is none."""
+    """Return the placeholder for the sites' data with which `text` begins, or None if there is none."""
     if not study.actors:
         return text if text.startswith(DATA) else None
     data = (study.fleet.data or "").rstrip("/")
@@ -386,7 +386,7 @@ def _check_text(place: _Place, text: str, allowed: Allowed, study: Study) -> Non
 
 
 def _check_script(roles: Sequence[Mapping[str, Any]], study: Study) -> None:
-    """Raise ValueError unless the only role runs the device's own script, with nothing but its data.
+    """Raise ValueError unless the only role runs the site's own script, with nothing but its data.
 
     The script's process reads the data in the script's folder, and imports any name. So options have neither.
     """

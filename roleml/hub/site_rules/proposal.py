@@ -30,7 +30,7 @@ class Noise:
 
     #: records, or site
     unit: str
-    #: true if the device adds the noise
+    #: true if the site adds the noise
     is_own: bool
     #: None if the configuration does not limit it
     epsilon: float | None
@@ -39,6 +39,7 @@ class Noise:
     step: Mapping[str, Any] | None = None
 
     def __str__(self) -> str:
+        # A site's record stores this phrase, and `Use.covers` compares it: other words would void approvals.
         who = "this device" if self.is_own else "the hub"
         unit = "each record" if self.unit == "records" else "the whole site"
         text = f"noise that {who} adds for {unit}"
@@ -54,11 +55,11 @@ class Proposal:
     #: the roles of this site, with its own paths
     own: list[Any]
     at_hub: list[Any]
-    #: the number of devices; None until the hub has chosen them
+    #: the number of sites; None until the hub has chosen them
     sites: int | None
     max_seconds: float | None
     signed: bool
-    #: the number of devices in this site's group, if the run is a hierarchy that has its devices
+    #: the number of sites in this site's group, if the run is a hierarchy that has its sites
     group: int | None = None
     #: the submitter's section `federated`. Nothing verifies it, so it may only shape the advice in a refusal
     stated_options: Mapping[str, Any] = field(default_factory=dict)
@@ -187,7 +188,7 @@ def readings_in(value: Any) -> Iterator[Mapping[str, Any]]:
 
 
 def data_at(value: Any, data: Mapping[str, str]) -> dict[str, str]:
-    """Return those of a device's paths, `data`, that occur in the configuration `value`, by name."""
+    """Return those of a site's paths, `data`, that occur in the configuration `value`, by name."""
     if isinstance(value, Mapping):
         return data_at(list(value.values()), data)
     if isinstance(value, list):
@@ -218,7 +219,7 @@ def columns_in(reading: Mapping[str, Any]) -> tuple[list[str], bool]:
 def _find_noise(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
     """Return the differential privacy that the roles of this site and of the hub configure, if any.
 
-    If there are several kinds, prefer noise that this device adds, and then noise with a known epsilon.
+    If there are several kinds, prefer noise that this site adds, and then noise with a known epsilon.
     """
     found = [
         Noise(

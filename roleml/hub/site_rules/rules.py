@@ -1,4 +1,4 @@
-"""The rules of a site: floors in a device's file that no submitted run can lower."""
+"""The rules of a site: floors in its file that no submitted run can lower."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from roleml.core.builders.value_types import (
     without_empty,
 )
 
-#: the name of the data that a device gives to all runs
+#: the name of the data that a site gives to all runs
 ANY = "*"
 MIN_COUNT_WITH_KEYS = 5
 #: With this variable under `environment`, a site withholds identifiers. It is not a key of its own, because
 #: a site of an earlier release would refuse an invitation with such a key.
 IDENTIFIERS = "ROLEML_IDENTIFIERS"
 WITHHOLD = "withhold"
-#: The rules of an invitation, as they are written in a device's file.
+#: The rules of an invitation, as they are written in a site's file.
 SAFE_RULES: Mapping[str, Any] = {
     "min_count": MIN_COUNT_WITH_KEYS,
     "requires": ["secure-sum"],
@@ -70,7 +70,7 @@ class RequiredNoise:
 
     at: Annotated[
         str,
-        Field(Choice(("server", "clients")), "with clients, only noise that this device adds is accepted"),
+        Field(Choice(("server", "clients")), "with clients, only noise that this site adds is accepted"),
     ] = "server"
     epsilon: Annotated[float | None, Field(_POSITIVE, "the largest epsilon of one run")] = None
 
@@ -108,7 +108,7 @@ _BUDGET = Either((_POSITIVE, Record.of(Budget, "budget", "a budget")))
 
 @dataclass(frozen=True, kw_only=True)
 class Rules:
-    """The keys of a device's file that decide what leaves the site."""
+    """The keys of a site's file that decide what leaves the site."""
 
     min_count: Annotated[
         int | None,
@@ -139,7 +139,7 @@ class Rules:
 
 
 def read_rules(values: Mapping[str, Any], problems: Problems) -> dict[str, Any]:
-    """Convert the keys `columns`, `requires` and `epsilon` of a device's file to the fields of `Rules`.
+    """Convert the keys `columns`, `requires` and `epsilon` of a site's file to the fields of `Rules`.
 
     The caller has checked the types in `values`. Further mistakes are added to `problems`.
     """

@@ -1,4 +1,4 @@
-"""The files of a device and of the hub."""
+"""The files of a site and of the hub."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY = f"({'|'.join(_DAYS)})"
 _TIME = r"((?:[01]\d|2[0-3]):[0-5]\d|24:00)"
 _HOURS = re.compile(rf"(?=.)(?:{_DAY}(?:-{_DAY})?)? ?(?:{_TIME}-{_TIME})?")
-#: The folder, within that of a device, with the keys of `sites`.
+#: The folder, within that of a site, with the keys of `sites`.
 OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
@@ -102,7 +102,7 @@ class Settings:
     broker: Annotated[str | None, "the URL of the broker"] = None
     folder: Annotated[str | None, "the folder for the files of runs; by default roleml-NAME"] = None
     data: Annotated[
-        dict[str, str], Field(_PATHS, "the device's data: one path, or a path for each name of data")
+        dict[str, str], Field(_PATHS, "the site's data: one path, or a path for each name of data")
     ] = field(default_factory=dict)
     allow: Annotated[
         list[str], "installed classes and functions that unsigned runs may use, such as my_app.*"
@@ -153,16 +153,16 @@ class Settings:
 class DeviceSettings(Rules, Settings):
     """The file of `roleml join`."""
 
-    name: Annotated[str | None, Field(_NAME, "the device's name; by default the broker user")] = None
+    name: Annotated[str | None, Field(_NAME, "the site's name; by default the broker user")] = None
     labels: Annotated[list[str], "labels that runs can require, such as gpu"] = field(default_factory=list)
     works_for: Annotated[
         list[str] | None,
         Field(_NAMES, "the users whose runs it takes; all without this key, and nobody if it is empty"),
     ] = None
-    script: Annotated[str | None, "the device's training script, for runs with 'script'"] = None
+    script: Annotated[str | None, "the site's training script, for runs with 'script'"] = None
     sites: Annotated[
         list[str],
-        Field(_NAMES, "the devices of its secure sums; it makes a signing key, and the hub passes on theirs"),
+        Field(_NAMES, "the sites of its secure sums; it makes a signing key, and the hub passes on theirs"),
     ] = field(default_factory=list, kw_only=True)
     accept_keys: Annotated[
         str | None, Field(_FINGERPRINT, "accept new and changed keys, if all keys have this fingerprint")
@@ -177,12 +177,12 @@ class DeviceSettings(Rules, Settings):
 
     @property
     def own_folder(self) -> Path:
-        """The folder with the device's files."""
+        """The folder with the site's files."""
         return Path(self.folder or f"roleml-{self.name}").absolute()
 
     @property
     def has_keys(self) -> bool:
-        """True if the runs of this device get signing keys."""
+        """True if the runs of this site get signing keys."""
         return self.name != HUB and bool(self.sites or {**os.environ, **self.environment}.get(KEYS))
 
     @property
@@ -214,7 +214,7 @@ class DeviceSettings(Rules, Settings):
 
 @dataclass(frozen=True)
 class HubSettings(Settings):
-    """The file of `roleml hub`. The keys that devices have too apply to the servers of runs."""
+    """The file of `roleml hub`. The keys that sites have too apply to the servers of runs."""
 
     devices: Annotated[
         list[str] | None,
@@ -237,13 +237,13 @@ class HubSettings(Settings):
         return self.users is None or name in (*self.users, *self.admins)
 
     def is_device(self, name: str) -> bool:
-        """Return True if a device with this name may join the hub."""
+        """Return True if a site with this name may join the hub."""
         if self.devices is None:
             return name not in (*(self.users or ()), *self.admins)
         return name in self.devices
 
 
-DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a device")
+DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a site")
 HUB_FILE = Record.of(HubSettings, "hub_file", "the file of a hub")
 
 
@@ -266,7 +266,7 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
 
 
 def read_device_keys(file: Path) -> dict[str, Any]:
-    """Return the keys of a device's file as they are written. Raises as `read_settings`."""
+    """Return the keys of a site's file as they are written. Raises as `read_settings`."""
     document, problems = _load_document(file)
     _validate_and_convert(DEVICE_FILE, document, problems, file.parent, is_file=True)
     return dict(document)

@@ -1,6 +1,6 @@
-"""The runs of a device according to its record, and its owner's decisions about them.
+"""The runs of a site according to its record, and its owner's decisions about them.
 
-The device and the owner's commands share only this file, so the owner needs neither the hub nor the broker.
+The site and the owner's commands share only this file, so the owner needs neither the hub nor the broker.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from roleml.shared.yaml_files import YAMLError, save_yaml
 
 logger = logging.getLogger("roleml.hub")
 
-#: The events after which a run is open. A device that restarts tries a failed run again.
+#: The events after which a run is open. A site that restarts tries a failed run again.
 _OPEN = ("asked", "approved", "accepted", "began", "failed")
 #: the owner's final decisions, as the submitter reads them
 _DENIALS = {
@@ -42,7 +42,7 @@ _STATES = {"asked": "waiting", "began": "running"}
 
 @dataclass(frozen=True)
 class SiteRun:
-    """The state of one run at a device."""
+    """The state of one run at a site."""
 
     #: its number at the hub. If the hub has used that number before, the id is `3.2` and so on
     id: str
@@ -60,7 +60,7 @@ class SiteRun:
     began: str = ""
     ended: str = ""
     nbytes: int = 0
-    #: None unless the device has charged its budget
+    #: None unless the site has charged its budget
     epsilon: float | None = None
     part: str = ""
     #: the digest of the code that the owner has trusted for this run alone, and her login name
@@ -77,7 +77,7 @@ class SiteRun:
         return not self.ended
 
     def after(self, line: Line) -> SiteRun:
-        """Return the state after an event. The owner and the device may have written at the same time."""
+        """Return the state after an event. The owner and the site may have written at the same time."""
         run = self
         if line.nbytes is not None:
             run = replace(run, nbytes=line.nbytes, epsilon=line.epsilon or run.epsilon)
@@ -107,7 +107,7 @@ class SiteRun:
 
 
 class SiteRecord(Record):
-    """The record in the folder of a device."""
+    """The record in the folder of a site."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder / SITE_RECORD)
@@ -126,7 +126,7 @@ class SiteRecord(Record):
         try:
             Ledger(self.folder).charges()
         except ValueError as error:
-            return [*super().faults(), f"the device's spent epsilon is not known, since {error}"]
+            return [*super().faults(), f"the site's spent epsilon is not known, since {error}"]
         return super().faults()
 
     def files_of(self, run: SiteRun) -> Path:
@@ -163,7 +163,7 @@ class SiteRecord(Record):
         if run.use is not None and run.needs_trust:
             raise CommandError(
                 f"run {run.id} has code that you have not trusted, and that would get all rights of this "
-                f"device. Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
+                f"site. Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
                 f"{run.use.code_digest}"
             )
 
@@ -180,11 +180,11 @@ class SiteRecord(Record):
                 return self.find(run.id)
         raise CommandError(
             f"no waiting run has code with the digest {digest}; copy the whole digest from 'roleml runs "
-            f"{self.folder}'. A run only waits for your trust if the device's file has 'ask_to_trust: true'"
+            f"{self.folder}'. A run only waits for your trust if the site's file has 'ask_to_trust: true'"
         )
 
     def stop(self, number: int, reason: str = "") -> SiteRun:
-        """End the device's part in all open runs with this number, and return the last. Raises as `find`."""
+        """End the site's part in all open runs with this number, and return the last. Raises as `find`."""
         runs = [each for each in self.runs() if each.number == number] or [self.find(str(number))]
         stopped = [each for each in runs if each.is_open]
         for run in stopped:
@@ -193,7 +193,7 @@ class SiteRecord(Record):
             )
         return self.find((stopped or runs)[-1].id)
 
-    # for the device
+    # for the site
 
     def verdict(
         self, run: Assignment, submission: Submission | None, judged: Use | str, *, asks: bool
@@ -201,8 +201,8 @@ class SiteRecord(Record):
         """Record a run that the hub offers. Return the reason for a refusal, or None until it is approved.
 
         Args:
-            submission: None if the device cannot read it.
-            judged: the run's use of the site, or the reason why the device refuses it.
+            submission: None if the site cannot read it.
+            judged: the run's use of the site, or the reason why the site refuses it.
             asks: true if the run needs the owner's approval. One approval lets a run begin once,
                 and only with the use that the owner has read.
         """
@@ -265,7 +265,7 @@ class SiteRecord(Record):
         return known is not None and known.state in _DENIALS
 
     def count(self, run: Assignment, nbytes: int, error: str = "") -> None:
-        """Add bytes that the device has sent for a run, with the epsilon so far. Also record its failure."""
+        """Add bytes that the site has sent for a run, with the epsilon so far. Also record its failure."""
         known = self._find_started(run)
         if known is None:
             return

@@ -1,4 +1,4 @@
-"""The HTML of a hub's runs and devices, for its users."""
+"""The HTML of a hub's runs and sites, for its users."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from roleml.hub.ui.layout import (
 
 
 def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
-    """Return the HTML of the open runs, the devices, and the ended runs that match the filter."""
+    """Return the HTML of the open runs, the sites, and the ended runs that match the filter."""
     devices = overview.all_devices
     states = Counter(run.state for run in overview.runs)
     online = sum(device.state != "offline" for device in overview.devices)
     figures = {
-        "devices online": f"{online} of {len(devices)}",
+        "sites online": f"{online} of {len(devices)}",
         **{state: states[state] for state in ("running", "queued", "finished")},
     }
     run_cards = "".join(_run_card(run, f"runs/{run.number}/") for run in overview.runs if run.state in OPEN)
@@ -45,7 +45,7 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
     return (
         page_header(overview.user, figures)
         + f'<h2>Open runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
-        + f'<h2>Devices</h2><div class="cards small">{device_cards or note("None yet: roleml join")}</div>'
+        + f'<h2>Sites</h2><div class="cards small">{device_cards or note("None yet: roleml join")}</div>'
         + ended_runs_section(run_filter, [run.state for run in ended], rows)
     )
 
@@ -70,7 +70,7 @@ def run_banner(run: RunView) -> str:
 def stop_confirmation(run: RunView) -> str:
     """Return the HTML of the page that asks a user whether to stop a run."""
     return (
-        f"<h1>Stop run {run.number}?</h1><p>{escape(run.name)} of {escape(run.owner)} ends on all devices. "
+        f"<h1>Stop run {run.number}?</h1><p>{escape(run.name)} of {escape(run.owner)} ends on all sites. "
         'You can still fetch its results.</p><form class="row" method="post">'
         '<a href="./">Let it go on</a><button class="button stop">Stop the run</button></form>'
     )

@@ -96,7 +96,7 @@ def document(title: str, body: str, *, live: bool, query: str = "") -> str:
 
 
 def page_header(name: str, figures: Mapping[str, object]) -> str:
-    """Return the HTML of the title with a user's or device's name, and of large figures by their labels."""
+    """Return the HTML of the title with a user's or site's name, and of large figures by their labels."""
     return (
         f'<div class="title"><h1>RoleML</h1><span class="state">{escape(name)}</span></div>{tiles(figures)}'
     )

@@ -1,4 +1,4 @@
-"""The HTML of a device's pages, on which its owner reads the record and makes her decisions."""
+"""The HTML of a site's pages, on which its owner reads the record and makes her decisions."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     if len(matching) > MOST_ROWS:
         page += note("Use the filter to find earlier runs.")
     if not runs:
-        page += note("No run has been offered to this device yet.")
+        page += note("No run has been offered to this site yet.")
     return page
 
 
@@ -79,8 +79,8 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
     page = f"{_BACK}<h1>The code of run {run.id}</h1>"
     if run.use is not None and run.use.signed:
         page += (
-            '<p class="bad">Trusted code gets all rights of this device. It can read, change and send any '
-            "file that the device can, and it can ignore your rules.</p>"
+            '<p class="bad">Trusted code gets all rights of this site. It can read, change and send any '
+            "file that the site can, and it can ignore your rules.</p>"
         )
     page += labelled_list(run_details(record, run))
     folder = record.files_of(run)

@@ -122,7 +122,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
     Unless `in_full` is set, ended runs only have their outcome, except for the newest if no run waits.
     """
     if not runs:
-        return [f"no run has been offered to the device in {record.folder} yet"]
+        return [f"no run has been offered to the site in {record.folder} yet"]
     rows = [[run.id, run.owner, run.name, run.state, *run_figures(run)] for run in runs]
     head, *rest = align_columns(["ID WHO NAME STATE SINCE UNTIL SENT EPSILON".split(), *rows])
     lines = [head]

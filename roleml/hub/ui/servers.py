@@ -1,4 +1,4 @@
-"""The web servers of `roleml ui`: for a user of a hub, and for the owner of a device."""
+"""The web servers of `roleml ui`: for a user of a hub, and for the owner of a site."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class _Server(ThreadingHTTPServer, ABC):
         """Return the body of the first page."""
 
     def accept_keys(self, fingerprint: str) -> None:
-        """Give the owner's consent to new keys. Only the pages of a device can."""
+        """Give the owner's consent to new keys. Only the pages of a site can."""
         raise CommandError("not found")
 
     @abstractmethod
@@ -75,7 +75,7 @@ class _Server(ThreadingHTTPServer, ABC):
 
 
 class OwnerPageServer(_Server):
-    """The pages of a device. They need only its record."""
+    """The pages of a site. They need only its record."""
 
     def __init__(self, record: SiteRecord, host: str = "127.0.0.1", port: int = 0) -> None:
         self._record = record

@@ -121,7 +121,7 @@ class Hierarchy(Architecture):
         Option(
             "the number of aggregators; a list with the number of each level, from the clients upwards; "
             "or a mapping from each aggregator's name to a list of clients, or to {label: east} on "
-            "standing devices; by default the square root of the number of clients",
+            "real sites; by default the square root of the number of clients",
             minimum=1,
         ),
     ] = None
@@ -178,7 +178,7 @@ class Hierarchy(Architecture):
         least = max(least_models(merger), secure.threshold if secure else 1)
         groups = group_patterns(self.aggregators, setup.clients, least, participation)
         for option in (participation.per_round, participation.enough, participation.at_least):
-            if isinstance(option, int):  # on real devices, the hub checks the size of each group
+            if isinstance(option, int):  # on real sites, the hub checks the size of each group
                 least = max(least, option)
         lowest = setup.role(
             EdgeAggregator, updates=updates or None, merger=merger, at_least=least, participation=shared

@@ -39,7 +39,7 @@ class Pooled(Architecture):
 
     def build(self, setup: Setup) -> dict[str, Any]:
         if setup.pooled_role is None:
-            raise ValueError("it needs all data in one place, and standing devices keep theirs; simulate it")
+            raise ValueError("it needs all data in one place, and sites keep theirs; simulate it")
         return {
             "profiles": [{"name": "server"}, {"name": "pool"}],
             "roles": {

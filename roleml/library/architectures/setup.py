@@ -35,7 +35,7 @@ class Setup:
     client_role: Mapping[str, Any]
     """The trainer of each client, with its share of the data."""
     pooled_role: Mapping[str, Any] | None
-    """A trainer with the data of all clients. None on standing devices."""
+    """A trainer with the data of all clients. None on real sites."""
 
     def trainer(
         self, *callers: str, role_class: type | str | None = None, model_args: Mapping[str, Any] | None = None

@@ -1,4 +1,4 @@
-"""Patterns for the clients of a run, and placeholders for devices that are not known yet."""
+"""Patterns for the clients of a run, and placeholders for sites that are not known yet."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from roleml.shared.suggestions import did_you_mean
 class ClientNames:
     """The clients of a run, as patterns for a configuration.
 
-    Standing devices are not known before the run. Their patterns are placeholders, which `resolved` replaces.
+    Sites are not known before the run. Their patterns are placeholders, which `resolved` replaces.
     """
 
     ALL: ClassVar[str] = "client.*"
     """The pattern of all clients."""
 
     COUNT: ClassVar[str] = "client.*#count"
-    """The placeholder for the number of standing devices that take part."""
+    """The placeholder for the number of sites that take part."""
 
     names: Sequence[str] | None
-    """The names that the data give the clients, such as sites. None on standing devices."""
+    """The names that the data give the clients, such as hospitals. None on real sites."""
 
     @cached_property
     def actors(self) -> list[str] | None:
-        """The names of the clients' actors. None on standing devices."""
+        """The names of the clients' actors. None on real sites."""
         return None if self.names is None else [f"client{i + 1}" for i in range(len(self.names))]
 
     def share(self, number: int, of: int) -> str:
@@ -39,7 +39,7 @@ class ClientNames:
         return f"{self.ALL}#{number}:{of}" if actors is None else _pattern(_share(actors, number, of))
 
     def named(self, clients: Sequence[str | int]) -> str:
-        """Return the pattern of some clients: devices, names in the data, actors, or numbers from 1.
+        """Return the pattern of some clients: sites, names in the data, actors, or numbers from 1.
 
         Raises:
             ValueError: there is no such client.
@@ -47,10 +47,10 @@ class ClientNames:
         return _pattern([self.actor_of(each) for each in clients])
 
     def labelled(self, label: str) -> str:
-        """Return the pattern of the standing devices with a label. Raises ValueError in a simulation."""
+        """Return the pattern of the sites with a label. Raises ValueError in a simulation."""
         if self.names is not None:
             raise ValueError(
-                f"only standing devices have labels, such as {label!r}; list the clients instead"
+                f"only the sites of a hub have labels, such as {label!r}; list the clients instead"
             )
         if "/" in label:
             raise ValueError(f"the label {label!r} cannot name a group; use a label without '/'")
@@ -60,7 +60,7 @@ class ClientNames:
         """Return the actor of a client: see `named`."""
         if self.names is None:
             if not isinstance(client, str):
-                raise ValueError(f"standing devices have no numbers; write a name instead of {client!r}")
+                raise ValueError(f"the sites of a hub have no numbers; write a name instead of {client!r}")
             return check_name("actor", client)
         if str(client) not in self._actor_by_name:
             near = did_you_mean(client, self.names) if isinstance(client, str) else ""
@@ -76,7 +76,7 @@ class ClientNames:
 
     @staticmethod
     def resolved(pattern: str, devices: Mapping[str, Sequence[str]]) -> str | None:
-        """Return the pattern that a placeholder stands for, given the labels of each device, or else None."""
+        """Return the pattern that a placeholder stands for, given the labels of each site, or else None."""
         found = re.fullmatch(rf"{re.escape(ClientNames.ALL)}(?:#(\d+):(\d+)|@(.+))?", pattern)
         if found is None:
             return None

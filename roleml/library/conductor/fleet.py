@@ -1,4 +1,4 @@
-"""The section `fleet` of a run configuration: the standing devices that a submitted run asks for."""
+"""The section `fleet` of a run configuration: the sites that a submitted run asks for."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ _SECONDS = Number("a number of seconds", 0, above=True)
 class FleetOptions:
     """The wishes of a run for `roleml submit`. Simulations ignore them."""
 
-    devices: Annotated[str, Field(PATTERN, "a pattern for the names of the devices")] = ".*"
-    labels: Annotated[list[str], "labels that each device must have"] = field(default_factory=list)
+    devices: Annotated[str, Field(PATTERN, "a pattern for the names of the sites")] = ".*"
+    labels: Annotated[list[str], "labels that each site must have"] = field(default_factory=list)
     at_least: Annotated[
         int | None,
-        Field(Integer(1), "the minimum number of devices; by default one per actor, or 1 for 'federated'"),
+        Field(Integer(1), "the minimum number of sites; by default one per actor, or 1 for 'federated'"),
     ] = None
     actors: Annotated[
-        str, Field(PATTERN, "a pattern for the actors that run on devices; the others run at the hub")
+        str, Field(PATTERN, "a pattern for the actors that run on sites; the others run at the hub")
     ] = r".*\d"
-    data: Annotated[str | None, "the path in this file that each device replaces by its own data"] = None
-    share: Annotated[bool, "share devices with other runs that allow it too"] = False
+    data: Annotated[str | None, "the path in this file that each site replaces by its own data"] = None
+    share: Annotated[bool, "share sites with other runs that allow it too"] = False
     wait_s: Annotated[
-        float, Field(_SECONDS, "go on without a device that is away for this long, if 'at_least' allows it")
+        float, Field(_SECONDS, "go on without a site that is away for this long, if 'at_least' allows it")
     ] = 300
     max_seconds: Annotated[float | None, Field(_SECONDS, "stop the run this long after its start")] = None
     unattended_s: Annotated[

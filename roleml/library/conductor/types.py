@@ -142,7 +142,7 @@ _Relationships = Annotated[
         "named like the relationship",
     ),
 ]
-_Fleet = Annotated[Mapping[str, Any], Field(FLEET, "the standing devices that `roleml submit` asks for")]
+_Fleet = Annotated[Mapping[str, Any], Field(FLEET, "the sites that `roleml submit` asks for")]
 _Fixed = Annotated[bool, Field(Flag(), "use this configuration without expanding patterns", default=False)]
 
 

@@ -2,7 +2,7 @@
 
 Each note names the option that helps.
 
-A note names columns, and never quotes a cell, since the log of a device goes to others. Only the search for
+A note names columns, and never quotes a cell, since the log of a site goes to others. Only the search for
 copies reads all rows. The other checks use a sample, whose size does not grow with the table.
 """
 

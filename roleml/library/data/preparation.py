@@ -37,7 +37,7 @@ class Preparation:
     schema: Schema
     options: DataOptions
     of_files: bool = False
-    #: how the columns of a table were written. They are not in the schema, since each device has its own.
+    #: how the columns of a table were written. They are not in the schema, since each site has its own.
     styles: Mapping[str, Style] = field(default_factory=dict)
     #: the name of the training's `reader` in a stored run. It is never imported
     stored_reader: str = ""

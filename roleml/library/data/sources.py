@@ -32,7 +32,7 @@ class Piece(NamedTuple):
 
 
 class Quoting(str):
-    """A warning that quotes private cells or file names. A device logs only its `unquoted` variant."""
+    """A warning that quotes private cells or file names. A site logs only its `unquoted` variant."""
 
     unquoted: str
 

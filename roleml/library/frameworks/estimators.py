@@ -129,7 +129,7 @@ def _fit_pipeline_steps(trial: Trial, pipeline: Any) -> tuple[Callable[[Any], An
         if data is None:
             raise option_error(
                 "model",
-                "has a step that needs the means of all devices; remove it, and add 'normalize: true'",
+                "has a step that needs the means of all sites; remove it, and add 'normalize: true'",
             )
         scales.append(measure_inputs(data, earlier_steps))
         return scales[-1]

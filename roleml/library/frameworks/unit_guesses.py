@@ -146,7 +146,7 @@ def _first_batches(data: Data) -> tuple[list[Any], Array]:
 
 
 def _random_batches(trial: Trial) -> tuple[list[Any], Array]:
-    """Return one batch of random inputs and regression labels, for a run whose data are on real devices.
+    """Return one batch of random inputs and regression labels, for a run whose data are on real sites.
 
     Inputs that are not standardised get the target's unit, as the past values of a time series have.
     """

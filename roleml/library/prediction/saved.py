@@ -49,7 +49,7 @@ def predictor_description(
     Args:
         element: the configuration of the model.
         reading: the `source` of the data, and their options.
-        read: False if the data are elsewhere, as on standing devices. Then `reading` needs a `schema`.
+        read: False if the data are elsewhere, as on sites. Then `reading` needs a `schema`.
     """
     if not element.get("class"):
         return None

@@ -55,8 +55,8 @@ class Absences:
             return
         self._has_warned = True
         self._role.logger.warning(
-            "round %d has waited %.0f minutes for devices that are offline or very slow. To go on without "
-            "them, a run needs 'deadline_s' or 'enough', and not 'wait_for_lost'. If most devices are "
+            "round %d has waited %.0f minutes for clients that are offline or very slow. To go on without "
+            "them, a run needs 'deadline_s' or 'enough', and not 'wait_for_lost'. If most clients are "
             "offline, 'per_round' or 'at_least' has to be small, and a robust merger may need too many",
             shown_round,
             waited_s / 60,

@@ -139,7 +139,7 @@ def rounds(model: Any, data: Any = None, **options: Any) -> Iterator[Round]:
     Args:
         model: a torch module, a scikit-learn estimator, or a dict of arrays.
         data: the source of `Round.batches` and `Round.arrays`, with `options` such as `target`. The data of
-            the run or of the device replace it.
+            the run or of the site replace it.
     """
     weights = weights_in(model)
     own = {"source": data, **options}

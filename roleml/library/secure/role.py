@@ -105,7 +105,7 @@ class Summand(Role):
 
     answers_in_sums: ClassVar[bool] = False
     """True if, with `has_keys`, no channel of this very class reveals values outside of secure sums.
-    In unsigned runs, a standing device with keys admits only such roles. A subclass has to declare it again.
+    In unsigned runs, a site with keys admits only such roles. A subclass has to declare it again.
     """
 
     @property

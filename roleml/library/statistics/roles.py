@@ -32,7 +32,7 @@ SHARE = "ROLEML_SHARE"
 class StatisticsClient(TableClient):
     """A client that adds to the figures of all, and shows its own if it agrees."""
 
-    answers_in_sums = True  # `show` needs the consent of the device's owner
+    answers_in_sums = True  # `show` needs the consent of the site's owner
     honours = TableClient.honours
 
     def __init__(self, share: Sequence[Literal["own", "extremes"]] = ()) -> None:

@@ -41,7 +41,7 @@ def agree(server: TableServer, options: TreeOptions, *, directly: bool) -> Probl
     classes = categories.pop(target, [])
     if all(each.removeprefix("-").isdecimal() for each in classes):
         classes.sort(key=int)
-    for first, second in combinations(classes, 2):  # each device only joins the spellings in its own table
+    for first, second in combinations(classes, 2):  # each site only joins the spellings in its own table
         if first.lower() == second.lower() and not is_code(first):
             raise ValueError(
                 f"the column {target!r} has the classes {first!r} and {second!r}; use one spelling"

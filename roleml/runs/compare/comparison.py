@@ -500,12 +500,12 @@ def _alias_client_metrics(runs: Sequence[RecordedRun]) -> tuple[list[RecordedRun
 def _repetition_warnings(group: Group, metrics: Sequence[str]) -> Iterator[str]:
     """Yield warnings if the runs averaged in a group are not true repetitions with different seeds.
 
-    They may have had different devices or data, or the same seed, or identical `metrics` despite different
+    They may have had different sites or data, or the same seed, or identical `metrics` despite different
     seeds.
     """
     runs = [each.run for each in group.runs if each.run is not None]
     if len({canonical_json(run.details.get(AT_HUB, {}).get("devices")) for run in runs}) > 1:
-        yield f"the runs {', '.join(run.id for run in runs)} are in one mean, but had different devices"
+        yield f"the runs {', '.join(run.id for run in runs)} are in one mean, but had different sites"
     sites = sites_with_other_data(runs)
     if sites:
         run_ids = ", ".join(run.id for run in runs)

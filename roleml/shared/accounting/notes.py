@@ -23,7 +23,7 @@ COMPUTING = "computing"
 #: the wait for a free processor, or for the caller's earlier requests
 QUEUED = "queued"
 OFFLINE = "offline"
-#: the whole call of a callee that does not tell its times, such as a standing device
+#: the whole call of a callee that does not tell its times, such as a site
 ANSWERING = "answering"
 #: the whole call of a callee that has missed a deadline
 UNANSWERED = "without an answer"

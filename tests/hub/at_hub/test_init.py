@@ -128,7 +128,7 @@ def test_a_second_call_adds_names_and_keeps_the_rest(users: dict[str, Any], devi
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ([*PLAIN, "--devices", "north"], "needs devices and users"),
+        ([*PLAIN, "--devices", "north"], "needs sites and users"),
         ([*PLAIN, *NAMES, "--users", "North"], "north is named twice"),
         ([*PLAIN, *NAMES, "--devices", "server"], "cannot be named server"),
         ([*PLAIN, *NAMES, "--devices", "../west"], "not a valid actor name"),

@@ -130,7 +130,7 @@ def test_only_its_owner_and_admins_see_and_stop_a_run(
         bob.ask("read-file", number=number, name="run.json", offset=0)
     with pytest.raises(CommandError, match="not a file of the run"):
         world.client().ask("read-file", number=number, name="../../queue/queue", offset=0)
-    assert from_mapping(Orders, bob.ask("check-in", told={})).runs == []  # as if he were a device
+    assert from_mapping(Orders, bob.ask("check-in", told={})).runs == []  # as if he were a site
     assert typed(world, "bob", "stop", number, "--name", "alice") != 0
     assert typed(world, "south", "stop", number) == 2
     assert "south is not among the 'users'" in capsys.readouterr().err
@@ -147,7 +147,7 @@ def test_only_its_owner_and_admins_see_and_stop_a_run(
             assert f"run-{number}/run.json" in archive.namelist()
     assert world.client().view(number).state == "running"
 
-    # A device that is away gets the order when it returns.
+    # A site that is away gets the order when it returns.
     world.programs["north"].send_signal(signal.SIGSTOP)
     with site_of(world.client(ADMIN)) as admins:
         assert page(admins, paths[2], "POST")[0] == 303

@@ -1,4 +1,4 @@
-"""The hub's role with its users and devices, in one process. No run gets a process."""
+"""The hub's role with its users and sites, in one process. No run gets a process."""
 
 from __future__ import annotations
 

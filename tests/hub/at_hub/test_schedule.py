@@ -77,10 +77,10 @@ def test_a_run_gets_the_devices_that_it_asks_for(fleet: Fleet, clients: int, wis
 @pytest.mark.parametrize(
     ("wish", "reason"),
     [
-        ({"at_least": 4}, "4 devices, and has 3"),
-        ({"at_least": 4, "devices": "lab.*"}, "4 devices, and has 3"),
-        ({"devices": "lab1,lab2"}, "1 device, and has 0 with a name that matches 'lab1,lab2'"),
-        ({"labels": ["gpu", "eu"]}, "1 device, and has 0 with the label gpu and the label eu"),
+        ({"at_least": 4}, "4 sites, and has 3"),
+        ({"at_least": 4, "devices": "lab.*"}, "4 sites, and has 3"),
+        ({"devices": "lab1,lab2"}, "1 site, and has 0 with a name that matches 'lab1,lab2'"),
+        ({"labels": ["gpu", "eu"]}, "1 site, and has 0 with the label gpu and the label eu"),
     ],
 )
 def test_a_queued_run_names_the_wishes_that_exclude_devices(fleet: Fleet, wish: Any, reason: str) -> None:
@@ -95,7 +95,7 @@ def test_a_queued_run_names_the_devices_that_are_offline_or_paused(fleet: Fleet)
     fleet.leave("lab10")
     ticket = fleet.add(at_least=2)
     fleet.after()
-    assert ticket.reason == "it needs 2 devices, and has 1; offline: lab10; paused: lab2"
+    assert ticket.reason == "it needs 2 sites, and has 1; offline: lab10; paused: lab2"
     fleet.tell("lab2", paused="")
     assert fleet.after(60) == ["running"]
 
@@ -227,7 +227,7 @@ def test_a_run_may_use_all_of_its_time(fleet: Fleet, limit: str) -> None:
 
 
 def ask_owner(fleet: Fleet, name: str, ticket: Ticket) -> None:
-    """Let a device tell that a run waits for its owner, and then stay silent."""
+    """Let a site tell that a run waits for its owner, and then stay silent."""
     fleet.check_in(name, replace(fleet.told.pop(name), unapproved=[ticket.token]), fleet.now)
 
 
@@ -348,7 +348,7 @@ def test_runs_go_on_or_wait_while_the_key_of_a_new_site_lacks_consent(fleet: Fle
     assert fleet.after() == ["queued", "running"]
     reason = "the key of lab10 waits for the consent of lab2"
     assert (of_all.reason, list(of_any.hosts)) == (
-        f"it needs 3 devices, and has 2; {reason}",
+        f"it needs 3 sites, and has 2; {reason}",
         ["lab1", "lab2"],
     )
     assert run_view(fleet, of_any, 0).warnings == [f"it began without lab10: {reason}"]

@@ -1,4 +1,4 @@
-"""An owner reads, trusts, tries and approves runs, at a device whose hub is a list of orders."""
+"""An owner reads, trusts, tries and approves runs, at a site whose hub is a list of orders."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ WITH_READER = network_run(
 
 
 class Site:
-    """The device north, in the current folder."""
+    """The site north, in the current folder."""
 
     def __init__(self, **rules: Any) -> None:
         own = {"name": "north", "folder": "north", "data": {"patients": "north.csv"}}
@@ -124,7 +124,7 @@ def test_code_runs_only_after_both_trust_and_approval_and_only_that_code(approve
     assert not site.begins("1")
     with serving(OwnerPageServer(site.record)) as pages:
         page = ask(pages, "runs/1/code")[2].decode()
-        assert "all rights of this device" in page
+        assert "all rights of this site" in page
         assert "   3  def read(path):  # &lt;b&gt;\\u202e" in page
         action = "runs/1/" + unescape(re.search('action="(trust.*?)"', page)[1])
         ask(pages, action)

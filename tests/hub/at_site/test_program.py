@@ -85,7 +85,7 @@ def test_an_empty_list_admits_nobody(tmp_path: Path, empty: str) -> None:
 
 
 def test_a_device_cannot_have_the_name_of_a_part_of_the_hub(stood_by: Mock) -> None:
-    with pytest.raises(CommandError, match="a device cannot be named server"):
+    with pytest.raises(CommandError, match="a site cannot be named server"):
         standing.run_device(None, broker=URL, name="server")
 
 

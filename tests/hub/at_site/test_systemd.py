@@ -1,4 +1,4 @@
-"""The systemd units of the hub and of a device: late mounts, and the variables of the shell."""
+"""The systemd units of the hub and of a site: late mounts, and the variables of the shell."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The schema from a study of all devices, compared with that of their rows in one table."""
+"""The schema from a study of all sites, compared with that of their rows in one table."""
 
 from __future__ import annotations
 

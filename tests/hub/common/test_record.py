@@ -1,4 +1,4 @@
-"""The record of a device, and its owner's decisions, through the commands and the pages."""
+"""The record of a site, and its owner's decisions, through the commands and the pages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RUNNING = replace(QUEUED, token="begun", hosts={"c1": "north"})
 
 @pytest.fixture
 def device(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SiteRecord:
-    """The record as the device's process has it, with run 3 waiting."""
+    """The record as the site's process has it, with run 3 waiting."""
     monkeypatch.chdir(tmp_path)
     for name in ("ROLEML_BROKER", "ROLEML_INVITATION"):
         monkeypatch.delenv(name, raising=False)
@@ -108,7 +108,7 @@ def test_one_approval_lets_one_run_begin_once(device: SiteRecord, run: Assignmen
 def test_an_approval_covers_only_what_the_owner_has_read(
     device: SiteRecord, change: dict[str, object], has_begun: bool
 ) -> None:
-    wider = replace(USE, **change)  # the hub chooses the device's actor and labels
+    wider = replace(USE, **change)  # the hub chooses the site's actor and labels
     device.approve("3")
     assert not has_begun or device.verdict(RUNNING, SENT, USE, asks=True) == ""
     assert device.verdict(RUNNING, SENT, wider, asks=True) is None
@@ -175,11 +175,11 @@ def test_the_owner_gets_the_configuration_and_only_code_that_may_run(device: Sit
     ("words", "error"),
     [
         ("stop 3 --device --name alice", "--device works without the hub"),
-        ("stop 3 --name alice --reason x", "--reason is for the owner of a device"),
-        ("stop 3 --device elsewhere", "elsewhere has no record of a device"),
+        ("stop 3 --name alice --reason x", "--reason is for the owner of a site"),
+        ("stop 3 --device elsewhere", "elsewhere has no record of a site"),
         ("stop 3 --device", "there are several records; name one of roleml-north, roleml-south"),
         ("stop 8 --device roleml-north", "has no run 8"),
-        ("runs --approve 3 --name alice", "--approve is for the folder of a device"),
+        ("runs --approve 3 --name alice", "--approve is for the folder of a site"),
     ],
 )
 def test_an_unclear_command_decides_nothing(

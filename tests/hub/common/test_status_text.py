@@ -1,4 +1,4 @@
-"""Runs and devices in words, and what a user sees of a schedule."""
+"""Runs and sites in words, and what a user sees of a schedule."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ NORTH = DeviceView("north", "busy", "run 7", ["gpu", "eu"], "0.4")
 
 
 def test_the_facts_of_a_run_prefer_its_accuracy() -> None:
-    assert progress_cells(RUN) == ["round 2/6", "val_accuracy 0.9123", "1 of 2 devices", "1:05"]
+    assert progress_cells(RUN) == ["round 2/6", "val_accuracy 0.9123", "1 of 2 sites", "1:05"]
     assert progress_cells(replace(RUN, metrics={"loss": 1.5, "f1": 1}))[1] == "loss 1.5"
     assert progress_cells(QUEUED) == [""] * 4
 
 
 def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
     assert run_table([RUN, QUEUED]) == [
-        "ID  WHO    NAME   STATE    PROGRESS   METRIC               DEVICES         TIME",
-        "7   alice  study  running  round 2/6  val_accuracy 0.9123  1 of 2 devices  1:05",
+        "ID  WHO    NAME   STATE    PROGRESS   METRIC               SITES         TIME",
+        "7   alice  study  running  round 2/6  val_accuracy 0.9123  1 of 2 sites  1:05",
         "    waiting for south (offline)",
         "12  bob    x      queued",
         "    queued: other runs come first",
@@ -46,12 +46,12 @@ def test_the_table_of_runs_has_remarks_below_their_rows() -> None:
 
 def test_the_status_has_the_devices_and_only_open_runs() -> None:
     table, ended = (
-        ["DEVICE  LABELS  VERSION  STATE", "north   gpu,eu  0.4      busy   run 7"],
+        ["SITE   LABELS  VERSION  STATE", "north  gpu,eu  0.4      busy   run 7"],
         replace(RUN, state="failed"),
     )
     assert status_lines(Overview("alice", [ended], [NORTH])) == table
     assert status_lines(Overview("alice", [ended, QUEUED], [NORTH])) == [*table, "", *run_table([QUEUED])]
-    assert device_table([]) == ["no devices; 'roleml join' adds this machine"]
+    assert device_table([]) == ["no sites; 'roleml join' adds this machine"]
 
 
 def test_devices_with_one_reason_share_a_line_of_at_most_eight_names() -> None:

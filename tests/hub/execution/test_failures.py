@@ -1,4 +1,4 @@
-"""The detection of a device that has failed in every round."""
+"""The detection of a site that has failed in every round."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class Learner(rml.Role, Runnable):
 
 
 class Study:
-    """A device with a journal, and servers that record it one after another."""
+    """A site with a journal, and servers that record it one after another."""
 
     def __init__(self, actors: Actors, folder: Path) -> None:
         self.broker, self.folder, self._asker, self._learner = actors.broker, folder, rml.Role(), Learner()

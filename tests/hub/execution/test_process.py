@@ -182,7 +182,7 @@ def test_a_trusted_run_can_import_its_code(machine: Machine, monkeypatch: pytest
     [
         (Interruption(signal.SIGTERM), call(143)),
         (MsgConnectionError("away"), call(3)),
-        (KeyError("x"), call(1, state="failed", error="KeyError: '…' (the device's own log has the rest)")),
+        (KeyError("x"), call(1, state="failed", error="KeyError: '…' (the site's own log has the rest)")),
     ],
 )
 def test_only_an_error_of_the_run_is_reported_as_its_failure(machine: Machine, error: Any, left: Any) -> None:
@@ -239,8 +239,8 @@ def test_a_server_that_goes_on_without_devices_says_so(machine: Machine) -> None
     machine.run("hub", waits=False, hosts={"c1": "north"})
     assert (10 <= machine.now < 15, machine.coordinator.wait_for_lost) == (True, False)
     assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
-        "some rounds went on without devices that had failed or were away",
-        "there was no device for c2",
+        "some rounds went on without sites that had failed or were away",
+        "there was no site for c2",
     ]
 
 

@@ -1,4 +1,4 @@
-"""The censor of the texts that leave a device."""
+"""The censor of the texts that leave a site."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_signed_code_may_use_a_phrase_of_a_module_that_reads_no_cells() -> None:
 
 
 def logged(censor: Censor, text: str) -> str:
-    """Return the text of a log line as it leaves the device."""
+    """Return the text of a log line as it leaves the site."""
     codec = Codec(usual=Message)
     envelope = Envelope(Kind.EVENT, "1", ("north", "actor"), ("hub", ""), "log")
     sent = codec.decode(censor.body(envelope, codec.encode(Message({"records": [{"text": text}]}))))
@@ -78,7 +78,7 @@ def logged(censor: Censor, text: str) -> str:
 
 def test_a_log_line_leaves_without_the_remains_of_its_traceback(censor: Censor) -> None:
     text = "a background job failed\nTraceback (most recent call last):\n  File 'a.py'\nKeyError: 'Smith'"
-    assert logged(censor, text) == "a background job failed (the device's own log has the rest)"
+    assert logged(censor, text) == "a background job failed (the site's own log has the rest)"
 
 
 def test_a_complete_log_line_does_not_refer_to_the_log_of_the_device(censor: Censor) -> None:
@@ -91,7 +91,7 @@ def test_signed_code_keeps_the_traceback_of_a_log_line_without_its_folders() -> 
 
 
 def test_the_owner_reads_the_whole_error(censor: Censor, capsys: pytest.CaptureFixture[str]) -> None:
-    assert censor.error("KeyError: 'Smith'") == "KeyError: '…' (the device's own log has the rest)"
+    assert censor.error("KeyError: 'Smith'") == "KeyError: '…' (the site's own log has the rest)"
     assert "KeyError: 'Smith'" in capsys.readouterr().err
 
 

@@ -1,4 +1,4 @@
-"""The promises of docs/deploy/site-rules.md, at their limits: the runs that a device refuses, and its floors.
+"""The promises of docs/deploy/site-rules.md, at their limits: the runs that a site refuses, and its floors.
 
 The runs are only described, and never start. `test_rules.py` and `test_planted_values.py` make real ones.
 """
@@ -42,14 +42,14 @@ def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def site(**rules: Any) -> DeviceSettings:
-    """Return the settings of a device with two data sets and these keys in its file."""
+    """Return the settings of a site with two data sets and these keys in its file."""
     Path("north.yaml").write_text(yaml.safe_dump({"name": "north", "folder": ".", **rules}))
     settings = read_settings(DeviceSettings, Path("north.yaml"))
     return replace(settings, data={"patients": PATIENTS, "visits": VISITS})
 
 
 def role(cls: str = "epoch", options: Any = None, constructor: str = "data", **reading: Any) -> Any:
-    """Return the configuration of a role of the device that reads its patients."""
+    """Return the configuration of a role of the site that reads its patients."""
     arguments = {"source": PATIENTS, "schema": SCHEMA, **reading}
     dataset = {"constructor": constructor, "constructor_args": arguments}
     return {"class": cls, "options": options or {}, "impl": {"dataset": dataset}}
@@ -72,7 +72,7 @@ def study(**options: Any) -> Any:
 
 
 def run(*own: Any, hub: Any = (), **fields: Any) -> Proposal:
-    """Return a run with these roles at the device, and with one role or a list of them at the hub."""
+    """Return a run with these roles at the site, and with one role or a list of them at the hub."""
     at_hub = [hub] if isinstance(hub, dict) else list(hub)
     return replace(Proposal(list(own), at_hub, None, None, False), **fields)
 
@@ -311,13 +311,13 @@ OF_HUB, CLIENT = server({"noise": {"epsilon": 2}}), role("statistics-client")
         ({}, run(CLIENT, hub=study(epsilon=1)), ""),
         ({}, run(CLIENT, hub=study()), "needs noise; add 'epsilon'"),
         ({}, run(CLIENT, role(), hub=[OF_HUB, study()]), "needs noise; add 'epsilon'"),
-        ({"at": "clients"}, run(role(), hub=OF_HUB), "needs noise that this device adds"),
+        ({"at": "clients"}, run(role(), hub=OF_HUB), "needs noise that this site adds"),
         ({"at": "clients"}, run(role(), hub=server(own_noise())), ""),
         ({"at": "clients"}, run(private_records()), ""),
         (
             {"at": "clients"},
             run(CLIENT, hub=[server(own_noise()), study(epsilon=1)]),
-            "that this device adds",
+            "that this site adds",
         ),
         ({"epsilon": 2}, run(role(), hub=OF_HUB), ""),
         ({"epsilon": 1.9}, run(role(), hub=OF_HUB), "allows an epsilon of 1.9"),
@@ -341,13 +341,13 @@ OF_SITE = run(role(), hub=server(own_noise(epsilon=1)))
         ({}, run(private_records()), ""),
         ({}, OF_SITE, ""),
         ({"unit": "site"}, OF_SITE, ""),
-        ({"unit": "site"}, run(private_records()), "needs noise that this device adds for the whole site"),
-        ({"unit": "site"}, run(role(), hub=OF_HUB), "needs noise that this device adds for the whole site"),
-        ({}, run(role()), "needs noise that this device adds; train"),
-        ({}, run(role(), hub=OF_HUB), "needs noise that this device adds; train"),
-        ({}, run(private_records(), role()), "needs noise that this device adds; train"),
-        ({}, run(CLIENT, hub=study(epsilon=1)), "needs noise that this device adds; train"),
-        ({}, run(role("tree-client")), "needs noise that this device adds; train"),
+        ({"unit": "site"}, run(private_records()), "needs noise that this site adds for the whole site"),
+        ({"unit": "site"}, run(role(), hub=OF_HUB), "needs noise that this site adds for the whole site"),
+        ({}, run(role()), "needs noise that this site adds; train"),
+        ({}, run(role(), hub=OF_HUB), "needs noise that this site adds; train"),
+        ({}, run(private_records(), role()), "needs noise that this site adds; train"),
+        ({}, run(CLIENT, hub=study(epsilon=1)), "needs noise that this site adds; train"),
+        ({}, run(role("tree-client")), "needs noise that this site adds; train"),
         ({}, run(role(), hub=server(own_noise())), "needs a limit for the run"),
         ({}, run(role(), hub=server(own_noise(epsilon=1, together=2))), "needs a limit for the run"),
         ({}, run(private_records(8)), ""),
@@ -368,7 +368,7 @@ def test_a_budget_accepts_only_limited_noise_of_the_device(
 def test_with_together_only_the_part_of_this_device_counts() -> None:
     from dp_accounting import get_epsilon_gaussian
 
-    # Each of 4 devices adds half of the deviation 8, in 9 rounds. Other data move an update by two norms.
+    # Each of 4 sites adds half of the deviation 8, in 9 rounds. Other data move an update by two norms.
     cost = get_epsilon_gaussian(8 / 2 / 3 / 2, 1e-5)
     proposal = run(role(), hub=server(own_noise(epsilon=1, together=4), rounds=9))
     assert refusal(site(epsilon=cost * 1.01), proposal) == ""

@@ -1,4 +1,4 @@
-"""The keys that devices make themselves, on their way through the hub."""
+"""The keys that sites make themselves, on their way through the hub."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SITES = ["north", "south"]
 
 
 class Sites:
-    """A hub's directory, and devices that check in when they are told to."""
+    """A hub's directory, and sites that check in when they are told to."""
 
     def __init__(self, folder: Path, caplog: pytest.LogCaptureFixture) -> None:
         self.folder, self.caplog, self.hub = folder, caplog, HubSettings()
@@ -38,7 +38,7 @@ class Sites:
         return replace(DeviceSettings(folder=str(self.folder / name), name=name, sites=SITES), **more)
 
     def check_in(self, name: str, **more: Any) -> str:
-        """Return the last line that the device has logged, if any."""
+        """Return the last line that the site has logged, if any."""
         ring, settings = self.rings.setdefault(name, Keyring()), self.settings(name, **more)
         told = CheckIn(**ring.check_in_fields(settings))
         self.directory.record(name, told.key)

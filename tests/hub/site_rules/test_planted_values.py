@@ -1,4 +1,4 @@
-"""With the rules of an invitation, no unsigned run gets a cell, a path or a row out of a device."""
+"""With the rules of an invitation, no unsigned run gets a cell, a path or a row out of a site."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def found_in(seen: Seen, folder: Path) -> set[str]:
     ]
     results = [json.loads(each.read_text()) for each in files]
     for each in results:
-        each.pop("warnings", None)  # in a thread, the server has those of the devices too
+        each.pop("warnings", None)  # in a thread, the server has those of the sites too
     leaves = list(leaves_of([seen.reasons, seen.sent, seen.asked, seen.error, results]))
     text = "\n".join(each for each in leaves if isinstance(each, str))
     arrays = [
@@ -172,7 +172,7 @@ MISTAKES = {
 def test_the_author_reads_type_and_lines_and_the_owner_the_traceback(
     sites: Sites, monkeypatch: pytest.MonkeyPatch, statement: str
 ) -> None:
-    sites.names = NAMES[:1]  # threads would share the module of the first device
+    sites.names = NAMES[:1]  # threads would share the module of the first site
     module = f"mistake{list(MISTAKES).index(statement)}"
     (sites.folder / f"{module}.py").write_text(
         f"class BadScan(Exception): ...\ndef parse(path, row):\n    {statement}\n"
@@ -264,7 +264,7 @@ def test_no_planted_value_leaves_in_the_output_of_a_script(
     study = network_run(model=None, script="train.py", updates=None)
     monkeypatch.delenv("ROLEML_KEYS")
     seen = sites.run(study, {"min_count": 5, "script": "train.py"})
-    assert "the device's own log has the rest" in seen.error
+    assert "the site's own log has the rest" in seen.error
     assert found_in(seen, sites.folder) == set()
 
 
@@ -293,7 +293,7 @@ def test_the_search_finds_the_planted_values_of_a_device_without_rules(sites: Si
 
 
 def batches_of(sites: Sites, monkeypatch: pytest.MonkeyPatch, study: Any, rules: Any) -> list[Any]:
-    """Return the batches from which the devices compute gradients in a run."""
+    """Return the batches from which the sites compute gradients in a run."""
     found, train = [], MLPClassifierModel.train
 
     def spy(model: Any, data: Any, **options: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The file of a device, and its judgement of runs."""
+"""The file of a site, and its judgement of runs."""
 
 from __future__ import annotations
 

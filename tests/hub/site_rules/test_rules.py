@@ -181,11 +181,11 @@ WITHOUT_SCHEMA["roles"]["client."]["trainer"]["options"] = {
         (statistics(epsilon=2), {"requires": [{"noise": {"epsilon": 1}}]}, "allows an epsilon of 1"),
         (BESIDE_NOISY_STUDY, {"requires": ["noise"]}, "'requires' needs noise"),
         (network_run(epsilon=1), {"requires": ["noise"]}, ""),
-        (network_run(epsilon=1), OWN_NOISE, "'requires' needs noise that this device adds"),
+        (network_run(epsilon=1), OWN_NOISE, "'requires' needs noise that this site adds"),
         (noisy(epsilon=2), OWN_NOISE, "'requires' allows an epsilon of 1"),
         (noisy(), OWN_NOISE, ""),
-        (statistics(epsilon=1), {"epsilon": 8}, "'epsilon' needs noise that this device adds"),
-        (network_run(epsilon=1), {"epsilon": 8}, "'epsilon' needs noise that this device adds"),
+        (statistics(epsilon=1), {"epsilon": 8}, "'epsilon' needs noise that this site adds"),
+        (network_run(epsilon=1), {"epsilon": 8}, "'epsilon' needs noise that this site adds"),
         (noisy(epsilon=1, delta=0.01), {"epsilon": 8}, "'epsilon' allows a delta of 1e-05"),
         (noisy(epsilon=9), {"epsilon": 8}, "has about 8 of its budget of 8 left, and the run costs 9"),
         (noisy(together=2), {"epsilon": 1}, "the run costs 1.36"),
@@ -238,6 +238,12 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
     assert judged(sites, trees(), SAFE_RULES, use_of) == Use(
         ["tree-client"], data, None, ["secure-sum", "min_count 5"], model="trees", rounds=1
     )
+
+
+def test_the_record_keeps_the_released_phrase_for_noise_and_the_owner_reads_site(sites: Sites) -> None:
+    use = judged(sites, noisy(epsilon=2), {}, use_of)
+    assert "this device adds" in use.protection[0]  # stored approvals are compared with it
+    assert "this site adds" in dict(use.lines())["protection"]
 
 
 def result_of(sites: Sites, study: Any, rules: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The cards of runs and devices in `roleml ui`."""
+"""The cards of runs and sites in `roleml ui`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_open_runs_come_first_and_then_the_newest_ended_ones() -> None:
         "3/run.zip",
         "1/run.zip",
     ]
-    assert "<b>2 of 3</b>devices online" in page
+    assert "<b>2 of 3</b>sites online" in page
     assert "None" not in page
 
 

@@ -54,7 +54,7 @@ def config_of(architecture, **options):
         (("hierarchy", {"steps": 0}), {}, "'steps' is 0"),
         (("hierarchy", {"aggregators": {"a": [1, 2, 3], "b": [4, 5]}}), {}, "lists client6 0 times"),
         (("hierarchy", {"aggregators": {"a": [1, 2, 3], "b": [3, 4, 5, 6]}}), {}, "lists client3 2 times"),
-        (("hierarchy", {"aggregators": {"a": {"label": "east"}}}), {}, "only standing devices have labels"),
+        (("hierarchy", {"aggregators": {"a": {"label": "east"}}}), {}, "only the sites of a hub have labels"),
         (("hierarchy", {"aggregators": 3}), {"algorithm": "median"}, "a group has 2 clients"),
         (("hierarchy", {"aggregators": 6}), {"updates": "secure-sum"}, "a group has 1 client"),
         ("hierarchy", {"algorithm": "median", "updates": "secure-sum"}, "needs single updates"),
