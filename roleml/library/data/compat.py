@@ -75,13 +75,13 @@ def decisions_of_first_guesses(
         month_types = _old_month_column_types(data)
         if month_types:
             raise ValueError(
-                f"version 5c1518a did not read months as dates; add types={month_types} to your call of "
+                f"an earlier version did not read months as dates; add types={month_types} to your call of "
                 "'read' to continue it"
             )
     if data.source.datasets is None or not divides:
         return {}
     if data.source.raw:
-        raise ValueError("this version passes the batches on as they are, and 5c1518a converted them")
+        raise ValueError("this version passes the batches on as they are, and an earlier one converted them")
     try:
         order = _old_sample_order(data, None if is_read_by_caller else passes_before)
     except ValueError:
@@ -89,8 +89,8 @@ def decisions_of_first_guesses(
             raise
         warn_once(
             logger,
-            "version 5c1518a drew the samples of a loader once, and that draw is unknown, so the clients may "
-            "train on other samples than before. The samples for validation and testing stay the same",
+            "an earlier version drew the samples of a loader once, and that draw is unknown, so the clients "
+            "may train on other samples than before. The samples for validation and testing stay the same",
         )
         return {}
     if np.array_equal(order, np.arange(len(data.source.parts))):
@@ -272,7 +272,7 @@ def _old_sample_order(data: Data, passes_before: int | None) -> Array:
     for loader in loaders:
         _require_repeatable_order(loader, knows_generators=passes_before is not None)
     if sum(map(len, datasets)) != len(data.source.parts):
-        raise ValueError("version 5c1518a read a loader once, and the data mix loaders with other sources")
+        raise ValueError("an earlier version read a loader once, and the data mix loaders with other sources")
 
     with rng_state.preserved(), ExitStack() as restoring:
         for generator in filter(None, map(_sampler_generator, loaders)):
@@ -298,8 +298,8 @@ def _draw_sample_order(datasets: list[Any]) -> Array:
             drawn = list(positions)
         if len(set(drawn)) < len(drawn) or not positions.keys() >= set(drawn):
             raise ValueError(
-                "version 5c1518a drew the samples of a loader once, with repetitions, so its test part may "
-                "have copies of training samples"
+                "an earlier version drew the samples of a loader once, with repetitions, so its test part "
+                "may have copies of training samples"
             )
         order += [positions[index] for index in drawn]
         offset += len(items)
@@ -348,7 +348,7 @@ def _require_repeatable_order(loader: Any, *, knows_generators: bool) -> None:
         else:
             cause = "it has not stored that order"
         raise ValueError(
-            f"version 5c1518a divided the samples in the random order of the loader, and {cause}, so the "
+            f"an earlier version divided the samples in the random order of the loader, and {cause}, so the "
             "samples that it held out are unknown"
         )
 
