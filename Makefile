@@ -146,10 +146,10 @@ examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the
 	@$(BIN)/python examples/tools/table.py $(ARGS)
 
 bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/reference/measurements.md
-	$(VENV)-bench/bin/python benchmarks/all.py $(ARGS)
+	$(VENV)-bench/bin/python -m benchmarks.all $(ARGS)
 
 papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/papers.md (hours, or ARGS=synthetic)
-	$(BIN)/python benchmarks/papers.py $(ARGS)
+	$(BIN)/python -m benchmarks.methods.papers $(ARGS)
 
 # The peers have their own environment. It borrows the project's packages, so all programs use the same torch.
 $(VENV)-bench/.peers: benchmarks/peers.txt $(VENV)/.dev

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from sklearn.metrics import confusion_matrix, precision_recall_fscore_support
 
-from benchmarks import interval_coverage
-from benchmarks.interval_coverage import SETTINGS, as_evaluate, as_train, scores_on
+from benchmarks.methods import interval_coverage
+from benchmarks.methods.interval_coverage import SETTINGS, as_evaluate, as_train, scores_on
 from roleml.library.analytics.terms import add_terms
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.scoring.intervals import Evidence
