@@ -162,7 +162,7 @@ class _Application:
             self._modules = {}
         elsewhere = {home for each in _known.values() if each not in _in_use for home in each.homes}
         elsewhere -= {*self.homes, *map(os.path.realpath, sys.path)}
-        foreign = _modules_in(elsewhere, folders)
+        foreign = (top for top, folder in folders.items() if folder in elsewhere)
         same_names = (top for top in self._specs if top in sys.modules and not self._owns(sys.modules[top]))
         self._left, self._set_aside = _take(foreign), _take(same_names)
         _put(self._modules)

@@ -114,11 +114,12 @@ def _inherits(cls: type[Algorithm], method: str) -> bool:
 
 def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
     """Warn of a method that nothing calls, and whose name is like that of a step which the class lacks."""
-    methods = {name: each for name, each in inspect.getmembers(cls, inspect.isfunction) if name[0] != "_"}
-    steps = [name for name in methods if hasattr(Algorithm, name) and _inherits(cls, name)]
-    used = {
-        name for _, each in inspect.getmembers(cls, inspect.isfunction) for name in names_in(each.__code__)
-    }
+    added = {name for name in set(dir(cls)) - set(dir(Algorithm)) if name[0] != "_"}
+    if not added:  # the search takes long, and a run makes its algorithm dozens of times
+        return
+    methods = dict(inspect.getmembers(cls, inspect.isfunction))
+    steps = [name for name in methods if name[0] != "_" and name not in added and _inherits(cls, name)]
+    used = {name for each in methods.values() for name in names_in(each.__code__)}
     for name in methods:
-        if not hasattr(Algorithm, name) and name not in used and (meant := nearest(name, steps)):
+        if name in added and name not in used and (meant := nearest(name, steps)):
             warn_once(logger, f"nothing calls {cls.__qualname__}.{name}; did you mean {meant!r}?")
