@@ -135,7 +135,7 @@ OF_OTHERS = {
     "requires_grad_",
     "today",
 }
-#: test_readme.py runs the README's examples, in the environment of `make demo`.
+#: test_readme.py and test_release.py run the README's examples, in new environments.
 WITH_CODE = [page for page in MANUAL if code_blocks(page, "python")]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]

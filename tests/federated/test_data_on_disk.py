@@ -139,7 +139,7 @@ def test_a_transform_with_its_own_generator_is_seeded_for_each_batch():
     assert sorted(first) != sorted(numbers_in(one))
 
 
-@pytest.mark.parametrize("options", [{}, {"epsilon": 8, "of": "records"}], ids=["plain", "records"])
+@pytest.mark.parametrize("options", [{}, {"epsilon": 1, "of": "records"}], ids=["plain", "records"])
 def test_only_workers_read_and_worker_init_fn_prepares_the_dataset(options):
     def open_files(_):
         get_worker_info().dataset.make = plain
@@ -448,7 +448,7 @@ def test_streams_are_refused_where_a_rule_cannot_hold(tmp_path, monkeypatch):
     assert sorted(numbers_in(counted.batches("train", 0))) == list(range(0, 600, 2))
 
 
-@pytest.mark.parametrize("options", [{}, {"loader_workers": 1}, {"epsilon": 8, "of": "records"}])
+@pytest.mark.parametrize("options", [{}, {"loader_workers": 1}, {"epsilon": 1, "of": "records"}])
 def test_items_that_are_none_are_skipped_without_a_scan(options):
     present = [0, 2, 3, *range(8, 24)]
     dataset = Made(24, lambda index: numbered(index) if index in present else None)

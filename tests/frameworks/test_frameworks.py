@@ -15,7 +15,7 @@ import pytest
 
 from tests.programs import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.extra]
+pytestmark = [pytest.mark.slow, pytest.mark.extra, pytest.mark.usefixtures("warm_starts")]
 
 FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
 #: the checks that CI runs on each backend, as pytest's option `-k`

@@ -12,6 +12,8 @@ import pytest
 from tests.programs import Program, run_program
 from tests.released.test_actors import MODULE
 
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
 GOSSIP = "roleml.library.architectures.gossip"
 STUDY = """
 import sys

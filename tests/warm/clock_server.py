@@ -16,10 +16,12 @@ from tests.warm.server import accept, fork_program, settle
 
 #: what most runs import beyond `serving`
 MODULES = [
-    "numpy.random",
+    "roleml.cli.main",
     "roleml.library.architectures.gossip",
     "roleml.library.architectures.hierarchy",
+    "roleml.library.models.sklearn",
     "roleml.library.trainers.epoch",
+    "roleml.simulation.groups.trainer",
 ]
 
 
