@@ -228,7 +228,10 @@ def _penalties(estimator: Any) -> tuple[float, float | Array]:
     if penalty is None:
         return 0.0, 0.0
     ratio = {"l1": 1.0, "l2": 0.0}.get(penalty, estimator.l1_ratio or 0.0)
-    return ratio / estimator.C, (1 - ratio) / estimator.C
+    inverse_strength = getattr(estimator, "C", None)
+    if isinstance(inverse_strength, str | None):  # since scikit-learn 1.10, `alpha` counts unless `C` is set
+        return ratio * estimator.alpha, (1 - ratio) * estimator.alpha
+    return ratio / inverse_strength, (1 - ratio) / inverse_strength
 
 
 def _row_weights(estimator: Any, one_hot: Array) -> Array:

@@ -18,6 +18,8 @@ NUMBERS = 500 + 100 * (STANDARD + RANDOM.normal(size=X.shape))
 CLASSES = NUMBERS.argmax(axis=1)
 #: before scikit-learn 1.8, `l1_ratio` needs this argument
 ELASTIC = {"penalty": "elasticnet"} if LogisticRegression().l1_ratio is None else {}
+#: since scikit-learn 1.10, `alpha` replaces its inverse `C`
+STRONG = {"alpha": 100} if hasattr(LogisticRegression(), "alpha") else {"C": 0.01}
 
 
 def federate(estimator: Any, y: Any, rounds: int, *, corrects: bool = True, absent: float = 0) -> Any:
@@ -48,7 +50,7 @@ def federate(estimator: Any, y: Any, rounds: int, *, corrects: bool = True, abse
     "options",
     [
         {},
-        {"C": 0.01},
+        STRONG,
         {"fit_intercept": False, "C": 0.1},
         {"class_weight": {1: 3}},
         {"solver": "saga", "l1_ratio": 0.8, "C": 0.1, **ELASTIC},
