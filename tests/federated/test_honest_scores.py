@@ -110,7 +110,7 @@ def test_the_summary_has_the_trivial_accuracy_and_the_scores_of_a_rare_class(mod
     assert (
         line(run, "baseline") == f"accuracy {accuracy:.3f} by always predicting the most common class, 'well'"
     )
-    scores = precision_recall_fscore_support(tested.label, run.predict(tested))
+    scores = precision_recall_fscore_support(tested.label, run.predict(tested), average=None)
     precision, recall, f1, count = (each[0] for each in scores)
     assert recall > 0
     assert line(run, "rare class").startswith("'ill' is ")

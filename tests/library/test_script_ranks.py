@@ -119,6 +119,7 @@ def test_the_ranks_end_when_their_actor_is_killed(launcher: str) -> None:
     wait_for_hanging(0)
 
 
+@pytest.mark.slow
 def test_a_task_that_outlasts_its_trainer_gets_no_new_script() -> None:
     began, stopped = threading.Event(), threading.Event()
     outcome: Future[object] = Future()

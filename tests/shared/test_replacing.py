@@ -117,4 +117,5 @@ def test_a_redirected_stream_stays_connected_to_its_file(tmp_path: Path, folder:
         stream = Path(folder, str(log.fileno()))
         (tmp_path / "link").symlink_to(stream)
         replace_text(tmp_path / "link" if linked else stream, "text")
+        log.seek(0)  # on macOS, the stream shares this position
         assert log.read() == "text"

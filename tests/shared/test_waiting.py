@@ -30,6 +30,7 @@ def test_a_signal_that_another_thread_receives_ends_the_wait(wait: Callable[[], 
         _interrupted(wait)
 
 
+@pytest.mark.slow
 def test_a_signal_that_another_thread_receives_ends_the_wait_for_an_actor() -> None:
     with rml.Actor(Context.build(ActorProfile("alone"))) as actor:
         actor.start()  # on a busy machine, the signal would interrupt this instead of the wait

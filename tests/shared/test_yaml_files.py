@@ -373,6 +373,7 @@ def test_a_file_that_is_not_text_is_explained(tmp_path: Path) -> None:
         load_yaml(tmp_path / "a.yaml")
 
 
+@pytest.mark.slow
 def test_nesting_beyond_the_limit_is_one_clear_error(write: Write) -> None:
     with pytest.raises(BrokenFileError, match="nested too deeply"):
         load_yaml(write(a="[" * 5000))

@@ -468,6 +468,7 @@ def test_an_unusable_checkpoint_is_refused_with_the_reason(actors: Actors, tmp_p
             actors.make(name, checkpoint=tmp_path, resume=True)
 
 
+@pytest.mark.slow
 def test_any_damaged_byte_in_a_checkpoint_is_detected(actors: Actors, tmp_path: Path) -> None:
     first = actors.start("A", {"role": Silent("a")}, checkpoint=tmp_path)
     first.roles["role"].save_checkpoint()

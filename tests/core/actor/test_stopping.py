@@ -162,6 +162,7 @@ def test_without_a_time_limit_an_actor_waits_for_its_handlers_and_names_them(
     assert stopping.result(DEADLINE_S) is True
 
 
+@pytest.mark.slow
 def test_a_second_stop_can_limit_the_time_of_the_first(actors: Actors, probe: Probe) -> None:
     worker = Worker()
     actor = actors.start("A", {"worker": worker})

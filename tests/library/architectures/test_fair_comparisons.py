@@ -32,6 +32,7 @@ def summary_lines(name, label, **options):
     return [line.split(maxsplit=1)[1] for line in lines if line.split()[0] == label]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "options", "quorum"),
     [

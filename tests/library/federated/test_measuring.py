@@ -108,7 +108,7 @@ def test_scores_of_classes_are_those_of_scikit_learn(size: int, several: bool) -
     confusion = metrics.multilabel_confusion_matrix if several else metrics.confusion_matrix
     assert found["confusion"] == confusion(y, said).tolist()
     np.testing.assert_allclose(
-        list(found["per_class"].values()), metrics.precision_recall_fscore_support(y, said)
+        list(found["per_class"].values()), metrics.precision_recall_fscore_support(y, said, average=None)
     )
 
 

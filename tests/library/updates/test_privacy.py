@@ -180,6 +180,7 @@ def test_two_data_sets_of_a_client_give_updates_that_are_two_norms_apart() -> No
     assert short - long == 1  # votes count 1/2 or -1/2, or 0 without the client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("noise", "options", "distance", "other_run"),
     [
@@ -297,6 +298,7 @@ def test_a_budget_from_before_the_right_distance_continues_with_its_real_loss() 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["server", "clients"])
 def test_the_suggested_multiplier_is_enough_for_all_rounds(at: str) -> None:
     for rounds in range(1, 40, 3):
@@ -426,6 +428,7 @@ def test_the_server_limits_updates_that_were_not_clipped() -> None:
     assert np.linalg.norm(clip.decode(long, None, None)) == pytest.approx(2, rel=0.01)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_the_result_has_the_epsilon_of_all_rounds_also_if_the_first_is_the_best(host: Host) -> None:
     result = App(host, private(multiplier=0.1), metric="distance", mode="min").run(4)
     assert result["round"] == 0

@@ -70,6 +70,7 @@ def test_an_update_becomes_smaller_and_arrives_nearly_unchanged(name: str) -> No
     assert arrived["count"] == trained["count"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["top-k", "random-k", "low-rank", "int4"])
 def test_parts_left_out_of_an_update_are_sent_with_later_ones(name: str) -> None:
     rounds, change, known = 300, model(2), model(1)
@@ -86,6 +87,7 @@ def test_parts_left_out_of_an_update_are_sent_with_later_ones(name: str) -> None
     assert error < 0.45
 
 
+@pytest.mark.slow
 def test_without_feedback_the_mean_of_random_updates_is_right() -> None:
     steps = ["delta", {"random-k": {"share": 0.2, "feedback": False}}, "int8"]
     known, trained = model(1, 0.0), model(2)
@@ -162,10 +164,10 @@ def test_a_small_update_does_not_become_a_huge_array() -> None:
         Pipeline(steps).unpack(hostile, known, role(SERVER), CLIENT)
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="Python has Zstandard since 3.14")
 def test_a_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "backports.zstd", None)
-    monkeypatch.delattr("backports.zstd", raising=False)
+    module = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
+    monkeypatch.setitem(sys.modules, module, None)
+    monkeypatch.delattr(module, raising=False)
     with pytest.raises(ModuleNotFoundError, match=r"pip install 'roleml\[zstd\]'"):
         Pipeline(["zstd"])
 

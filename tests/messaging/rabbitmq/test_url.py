@@ -125,7 +125,7 @@ def test_a_password_that_was_changed_is_read_for_the_next_connection(tmp_path: P
         ("amqp://a:12/hidden@host", "before its host; "),
         ("amqp://a:12?hidden@host", "before its host; "),
         ("amqp://a:12?hidden=1@host", "before its host; "),
-        ("amqp://a:[hidden]@host", "as %5B"),
+        ("amqp://a:[hidden@host", "as %5B"),
         ("amqp://a:hidden\u2100@host", "unusual characters"),
         ("amqp://a:{hidden}@host", "'{' as %7B"),
         ("amqp://a:hidden", "expected host:port, or user:password@host"),

@@ -41,7 +41,7 @@ def test_a_given_address_of_the_management_pages_is_used() -> None:
 
 
 @pytest.mark.parametrize(
-    "url", ["http://a:hid/den@host", "http://a:1/hidden@host", "http://a:[hidden]@host", "a:hidden@host"]
+    "url", ["http://a:hid/den@host", "http://a:1/hidden@host", "http://a:[hidden@host", "a:hidden@host"]
 )
 def test_an_invalid_address_is_explained_without_its_password(url: str) -> None:
     with pytest.raises(ValueError, match=r"the management URL is not valid.* '/' as %2F") as raised:
