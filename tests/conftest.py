@@ -24,7 +24,7 @@ EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
 #: A test gets the mark `system` if it needs a broker, has one of these fixtures, or its file has one of these
-#: names at the top level. Any other test that starts a program needs that mark written out.
+#: names at the top level. The processes that a simulation starts by itself do not count.
 SYSTEM_FIXTURES = {"package_of", "warm_python"}
 SYSTEM_NAMES = {"Browser", "Program", "run_program", "subprocess", "type_in"}
 

@@ -304,7 +304,7 @@ def test_the_readme_trains_a_signed_model_at_two_sites(
         start(stack, laptop, hub)
         programs = [start(stack, site, join.replace("north", site.name)) for site in sites]
         for program in programs:
-            program.line_with("fingerprint")
+            program.line_with("have the fingerprint")
         call = start(stack, laptop, "at_sites")
         call.line_with("run 1")
         for number, approve in enumerate(approvals, start=1):

@@ -1,4 +1,4 @@
-"""Statistics and boosted trees on standing devices."""
+"""Statistics and boosted trees on real sites."""
 
 from __future__ import annotations
 

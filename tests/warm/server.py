@@ -86,12 +86,14 @@ def watch(pid: int, connection: socket.socket) -> None:
     wakeup.setblocking(False)
     signal.set_wakeup_fd(wakeup.fileno())
     signal.signal(signal.SIGCHLD, lambda *_: None)
+    last_signal = 0
     while True:
-        has_ended, status = os.waitpid(pid, os.WNOHANG)
+        has_ended, status = os.waitpid(pid, 0 if last_signal == signal.SIGKILL else os.WNOHANG)
         if has_ended:
             break
         if connection in select.select([connection, child_signals], [], [])[0]:
-            os.kill(pid, next_signal(connection))
+            last_signal = next_signal(connection)
+            os.kill(pid, last_signal)
         else:
             child_signals.recv(1)
     code = os.waitstatus_to_exitcode(status)

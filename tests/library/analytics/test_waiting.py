@@ -1,4 +1,4 @@
-"""Trees and statistics on standing devices, which are waited for."""
+"""Trees and statistics on real sites, which are waited for."""
 
 from __future__ import annotations
 
