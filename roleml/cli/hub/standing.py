@@ -74,7 +74,7 @@ def run_hub(arguments: argparse.Namespace) -> int:
     from roleml.hub.at_hub import program
 
     if find_spec("numpy") is None:
-        raise CommandError(f"the server of each run needs NumPy, but {training_packages_advice()}")
+        raise CommandError(f"a hub trains models, but {training_packages_advice()}")
     options = _program_arguments(arguments)
     if arguments.systemd:
         return _print_unit("hub", options)
