@@ -60,6 +60,7 @@ def test_each_kind_of_wait_takes_its_simulated_time():
     assert "7.0 d simulated in " in outcome.summary()
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_times_are_those_of_a_calculation_by_hand():
     """A megabyte at 8 Mbit/s, the work, and two latencies. The outage holds up the second transfer."""
     store = {"down_mbps": 8, "latency_ms": 250, "seconds": {"work": 100}, "online": [[0, 102], [3702, None]]}
@@ -74,17 +75,20 @@ def test_times_are_those_of_a_calculation_by_hand():
     )
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_crash_follows_the_clock():
     rows = metrics("polls_the_store", devices={"store": {"running": [[0, 35], [65, None]]}})
     assert [row["now"] for row in rows] == pytest.approx(list(range(10, 101, 10)))
     assert [row["value"] for row in rows] == [0, 1, 2, -1, -1, -1, 0, 1, 2, 3]
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_an_idle_day_takes_one_turn():
     devices = {".*": {"latency_ms": 5, "mean_on_s": 3600, "mean_off_s": 600}}
     assert [row["turns"] for row in metrics("idles", devices=devices)] == [1]
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_subscriber_gets_heartbeats():
     assert [row["beats"] for row in metrics("hears_heartbeats")] == [10]
 
@@ -123,6 +127,7 @@ def test_seeded_secrets_do_not_depend_on_the_surveys_of_a_record(tmp_path):
     assert slow["secret"] == quick["secret"]
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_pool_of_threads_and_a_pipe_follow_the_clock():
     (row,) = metrics("uses_a_pool_of_threads")
     assert (row["polls"], row["now"]) == ([False, False, True], 4 * DAY_S)
@@ -132,10 +137,12 @@ def test_a_lock_has_the_type_that_made_it():
     assert metrics("checks_the_type_of_a_lock")[0]["is_lock"]
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_code_may_divide_by_the_duration_of_a_computation():
     assert all(rate > 0 for rate in metrics("measures_a_rate")[0]["rates"])
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_deadlock_names_who_waits_for_whom(capsys):
     with pytest.raises(DeadlockError) as raised:
         metrics("holds_a_lock_during_a_call")
@@ -148,16 +155,19 @@ def test_a_deadlock_names_who_waits_for_whom(capsys):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_wait_for_a_device_that_never_returns_is_a_deadlock():
     with pytest.raises(DeadlockError, match=r"(?s)waits for store/store.work.*store stays offline for ever"):
         metrics("transfers", devices={"store": {"online": [[0, 5]], "seconds": {"work": 10}}})
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_poll_does_not_hide_a_deadlock():
     with pytest.raises(DeadlockError, match=r"(?s)no handler has finished.*# the line of the poll"):
         metrics("polls_for_ever")
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
     assert run(experiment("polls_during_a_long_sleep")).seconds == pytest.approx(210_000, abs=1)
 
@@ -176,12 +186,14 @@ def test_a_loop_that_never_waits_ends_the_run(does, section, text):
         metrics(does, **section)
 
 
+@pytest.mark.usefixtures("warm_clock")
 def test_calls_without_a_cost_do_not_stop_the_clock():
     outcome = run(experiment("calls_for_a_second"))
     assert outcome.seconds == pytest.approx(0.1, abs=0.01)
     assert any("give the devices a cost" in text for text in outcome.warnings)
 
 
+@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize("does", ["opens_a_socket", "runs_a_program", "starts_a_process", "uses_asyncio"])
 def test_sockets_and_processes_are_refused(does):
     with pytest.raises(RunEndedError, match="a run with the virtual clock cannot"):

@@ -21,15 +21,20 @@ import socket
 import sys
 import types
 import warnings
+import weakref
 from typing import Any
 
 PACKAGES = [
     "numpy",
+    "matplotlib.backends.backend_agg",
     "matplotlib.figure",
+    "msgpack",
+    "pika",
     "sklearn.datasets",
     "sklearn.linear_model",
     "sklearn.neural_network",
     "torch",
+    "yaml",
 ]
 MOST_DESCRIPTORS = 200
 
@@ -41,6 +46,9 @@ def import_packages() -> None:
             importlib.import_module(name)
     if torch := sys.modules.get("torch"):
         torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+    for each in gc.get_objects():
+        if type(each) is weakref.finalize:
+            each.atexit = False  # otherwise, each program would unregister all operators of torch at its end
     gc.freeze()
     gc.enable()
 
