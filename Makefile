@@ -13,6 +13,8 @@
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
 #
 # All targets install the versions in constraints.txt. `make update` updates them.
+#
+# The times of `unit`, `test-code` and `test-system` are those of two cores of a Xeon with 2 GHz, after the installation.
 
 PYTHON   ?= python3
 VENV     ?= .venv
@@ -45,15 +47,15 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 	  $(TESTS) $(ARGS)
 
 # tests/conftest.py says which tests have the mark `system`.
-test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch (CODE_TIME)
+test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch (27 minutes)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
 
-test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser (SYSTEM_TIME)
+test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser (45 minutes)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
 # Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
-test: $(VENV)/.dev broker browser ## test-code, test-system and lint (ALL_TIME)
+test: $(VENV)/.dev broker browser ## test-code, test-system and lint (about their sum)
 	@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
 	$(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(ARGS); tests=$$?; \
