@@ -51,11 +51,22 @@ def poll_s(interval_s: float) -> float:
     return threading.TIMEOUT_MAX if is_clock_virtual() else interval_s
 
 
+def take_within(items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
+    """Return the next item of a queue that has one reader, or raise `queue.Empty` after the timeout.
+
+    Before Python 3.13, `get` waits forever if its timeout passes while it takes the queue's free lock.
+    A failed `get_nowait` leaves that lock taken.
+    """
+    with contextlib.suppress(queue.Empty):
+        return items.get_nowait()
+    return items.get(timeout=timeout_s)
+
+
 def take(items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item, and return it."""
     while True:
         with contextlib.suppress(queue.Empty):
-            return items.get(timeout=poll_s(LOOK_S))
+            return take_within(items, poll_s(LOOK_S))
 
 
 def first_result(*futures: Future[T]) -> T:
@@ -84,5 +95,5 @@ class Milestone:
     def wait(self) -> None:
         while not self._reached:
             with contextlib.suppress(queue.Empty):
-                self._news.get(timeout=poll_s(LOOK_S))
+                take_within(self._news, poll_s(LOOK_S))
                 self._news.put(None)  # for the others; if a signal prevents this, they look again soon

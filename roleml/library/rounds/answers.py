@@ -21,7 +21,7 @@ from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
-from roleml.shared.waiting import poll_s
+from roleml.shared.waiting import poll_s, take_within
 
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
@@ -178,7 +178,7 @@ class Answers:
             wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
             try:
                 with waiting():
-                    client, news, at_s = self._arrived.get(timeout=wait_s)
+                    client, news, at_s = take_within(self._arrived, wait_s)
             except queue.Empty:
                 now = time.monotonic()
                 exhausted = deadline.exhausted
