@@ -34,6 +34,9 @@ class Application:
         self.now_s += timeout
         raise queue.Empty
 
+    def get_nowait(self) -> Lines:
+        return self.get(0)
+
     def add_to_relationship(self, name: str, member: object) -> None:
         self.followed.append(f"{name} {member} at {self.now_s:g}")
 
