@@ -31,7 +31,6 @@ from tests.broker.fixtures import vhost_on
 from tests.hub.sites import Sites, schema
 from tests.hub.world import World, world_on, write
 
-pytest.importorskip("sklearn")
 pytestmark = pytest.mark.extra
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))

@@ -42,7 +42,6 @@ from tests.hub.sites import (
     write_tables,
 )
 
-pytest.importorskip("sklearn")
 pytest.importorskip("dp_accounting")
 
 
