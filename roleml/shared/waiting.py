@@ -52,10 +52,10 @@ def poll_s(interval_s: float) -> float:
 
 
 def take_within(items: queue.SimpleQueue[T], timeout_s: float | None) -> T:
-    """Return the next item of a queue that has one reader, or raise `queue.Empty` after the timeout.
+    """Return the next item of a queue, or raise `queue.Empty` after the timeout.
 
     Before Python 3.13, `get` waits forever if its timeout passes while it takes the queue's free lock.
-    A failed `get_nowait` leaves that lock taken.
+    A failed `get_nowait` leaves that lock taken. That is not enough if another reader takes the next item.
     """
     with contextlib.suppress(queue.Empty):
         return items.get_nowait()

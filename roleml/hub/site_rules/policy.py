@@ -329,7 +329,7 @@ def runs_script(config: Mapping[str, Any]) -> bool:
 
 
 def _data_prefix(text: str, study: Study) -> str | None:
-    """Return the placeholder for the sites' data with which `text` begins, or None if there is none."""
+    """Return the placeholder for the sites' data with which `text` begins, or else None."""
     if not study.actors:
         return text if text.startswith(DATA) else None
     data = (study.fleet.data or "").rstrip("/")
