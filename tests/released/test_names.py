@@ -16,6 +16,7 @@ from roleml.messaging.transport import Stats
 from roleml.simulation.session import conduct
 from tests.actors import Actors
 from tests.released.list_names import offered_lines, public_packages
+from tests.released.releases import RELEASES
 
 NAMES = Path(__file__).parent / "names"
 
@@ -68,10 +69,10 @@ def actors() -> Iterator[Actors]:
     made.stop()
 
 
-@pytest.mark.parametrize("version", ["33384f8", "f6580d3", "5c1518a", "a1609ed9", "8cd27e4"])
+@pytest.mark.parametrize("version", RELEASES)
 def test_the_names_of_released_versions_exist(version: str) -> None:
     """The first two releases disagree about some positions, so only the later ones fix the order."""
-    in_order = version not in ("33384f8", "f6580d3")
+    in_order = version not in RELEASES[:2]
     lines = (NAMES / f"{version}.txt").read_text().splitlines()
     assert [text for line in lines if (text := missing(line, in_order=in_order))] == []
 
