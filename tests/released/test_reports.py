@@ -1,4 +1,4 @@
-"""Reports and comparisons of the stored runs of all releases show the numbers that 8cd27e4 has shown."""
+"""Reports and comparisons of the stored runs of all releases show the numbers that a release has shown."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.samples import SAMPLES, SAMPLES_WITH_SECRETS
+from tests.released.releases import RELEASES
+from tests.released.samples import FOLDERS, SAMPLES, SAMPLES_WITH_SECRETS
 
 #: This program prints the report and the comparison of each run below its folder, and a comparison of all.
 SHOW = """
@@ -33,7 +34,10 @@ for run in runs:
         shown[f"comparison of {run.folder}"] = to_text(compare([run]))
 print(json.dumps(shown))
 """
-RELEASES = ("33384f8", "f6580d3", "5c1518a", "a1609ed", "8cd27e4")
+#: The samples that each release shows. 8cd27e4 also shows those of all releases before it.
+SHOWN_BY = {"8cd27e4": FOLDERS[:5]} | {release: [release[:7]] for release in RELEASES[5:]}
+#: a report of each of these releases, and a score that it must have
+KNOWN_SCORES = {"8cd27e4": ("33384f8/fedavg/run", "0.8194"), "2fab5f2": ("2fab5f2/runs/sites", "0.07055")}
 #: styles, scripts, and a line that 8cd27e4 does not have
 NOT_COMPARED = re.compile(r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>", re.DOTALL)
 
@@ -52,16 +56,18 @@ def numbers_shown(package: str, folder: Path) -> dict[str, list[str]]:
 
 
 @pytest.mark.slow
-def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", SHOWN_BY)
+def test_the_stored_runs_show_the_same_numbers_as_before(package_of, tmp_path: Path, version: str) -> None:
     # The samples with secrets also have the runs of hubs.
     samples = SAMPLES_WITH_SECRETS if SAMPLES_WITH_SECRETS.is_dir() else SAMPLES
-    for release in RELEASES:
+    for release in SHOWN_BY[version]:
         shutil.copytree(samples / release, tmp_path / release, copy_function=shutil.copyfile)
     for folder, _, _ in os.walk(tmp_path):
         Path(folder).chmod(0o755)
-    before = numbers_shown(package_of("8cd27e4"), tmp_path)
+    before = numbers_shown(package_of(version), tmp_path)
     today = numbers_shown(package_of(None), tmp_path)
-    assert "0.8194" in before["report of 33384f8/fedavg/run"]
+    run, score = KNOWN_SCORES[version]
+    assert score in before[f"report of {run}"]
     assert today.keys() == before.keys()
     for name, numbers in before.items():
         assert today[name] == numbers, name

@@ -14,7 +14,7 @@ import pytest
 
 from tests.programs import ROOT, Program, run_program
 from tests.released.federation import ALL_STATES, run
-from tests.released.samples import SAMPLES, SAMPLES_WITH_SECRETS, needs_samples_with_secrets
+from tests.released.samples import FOLDERS, SAMPLES, SAMPLES_WITH_SECRETS, needs_samples_with_secrets
 
 STORED = Path(__file__).parent / "stored"
 
@@ -32,7 +32,7 @@ def test_an_interrupted_federation_continues_to_the_same_result(
 class TestSamples:
     """The samples of the first two releases, with the results that these releases gave."""
 
-    @pytest.fixture(params=["33384f8", "f6580d3"])
+    @pytest.fixture(params=FOLDERS[:2])
     def samples(self, request: pytest.FixtureRequest, tmp_path: Path) -> Path:
         """Return a copy of the samples of a version, since a resumed run replaces its checkpoints."""
         return shutil.copytree(SAMPLES / request.param, tmp_path / request.param)
@@ -83,6 +83,9 @@ OPENED = [
     ("8cd27e4", "schedules cohorts quorum deadline own reader"),
     ("8cd27e4", "decisions lightning keras predictors"),
     ("8cd27e4", "account evaluation listing"),
+    ("2fab5f2", "linear steps stateless ages push streams precision"),
+    ("2fab5f2", "lightning keras predictors"),
+    ("2fab5f2", "caveats sites listing"),
 ]
 OPENED_WITH_SECRETS = [("5c1518a", "keys hub"), ("a1609ed", "records hub"), ("8cd27e4", "records hub")]
 
@@ -105,13 +108,13 @@ def test_the_hub_and_the_sites_of_a_release_give_their_values(version: str, name
 
 
 def check_samples(folder: Path, names: str) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": "1"}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = [sys.executable, folder / "open.py", *names.split()]
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.stdout.splitlines() == [f"{name}: right" for name in names.split()], done.stderr
 
 
-@pytest.mark.parametrize("version", sorted({version for version, _ in OPENED}))
+@pytest.mark.parametrize("version", FOLDERS[2:])
 def test_no_sample_of_a_release_is_left_out(version: str) -> None:
     opened = {
         name for each, names in OPENED + OPENED_WITH_SECRETS if each == version for name in names.split()
