@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from scipy.special import softmax
 from sklearn.linear_model import SGDClassifier
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset, WeightedRandomSampler
@@ -18,6 +19,7 @@ from roleml import federated
 from roleml.library.trainers import dp_sgd
 from roleml.library.updates.accountant import Accountant
 from tests.frameworks.samples import points, train_in_order
+from tests.private_steps import PrivateSteps, assert_binomial
 
 #: five and seven batches, of which the last one is smaller
 CLIENTS = [points(36, 1), points(54, 2)]
@@ -208,6 +210,56 @@ def test_the_accountant_for_records_counts_the_true_steps(monkeypatch: pytest.Mo
         accountant.add(deviation, ["record"], 1 / 5)
     assert 1.9 < accountant.epsilon <= 2
     assert run.result["epsilon"] == pytest.approx(accountant.epsilon, rel=1e-2)
+
+
+@pytest.mark.parametrize(
+    ("options", "rate", "count"),
+    [
+        ({"local_steps": 2, "batch_size": 900}, 1 / 5, 6),
+        ({"local_steps": 7, "batch_size": 900}, 1 / 5, 21),
+        ({"epochs": 2, "batch_size": 2000}, 1 / 2, 12),
+        ({"local_steps": 2, "batch_size": 4000}, 1, 6),
+    ],
+    ids=["less than a pass", "more than a pass", "epochs", "one batch"],
+)
+def test_records_are_drawn_and_trained_as_the_accountant_assumes(
+    monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], rate: float, count: int
+) -> None:
+    steps = PrivateSteps(monkeypatch)
+    x, y = points(4000)
+    module = nn.Linear(4, 3, bias=False)
+    weight = module.weight.detach().double().numpy()
+    clip = 0.5
+    run = train_in_order(module, [(x, y)], of="records", epsilon=1, clip=clip, lr=LR, shuffle=None, **options)
+
+    assert len(steps.batches) == count
+    assert_binomial(sum(map(len, steps.batches)), count * len(x), rate)
+    for first, second in itertools.combinations(steps.batches, 2):  # The steps draw independently.
+        assert_binomial(len(set(first) & set(second)), len(x), rate**2)
+    assert run.result["epsilon"] == pytest.approx(steps.epsilon(rate, clip), rel=1e-3)
+    assert 0.97 < run.result["epsilon"] < 1 + 1e-6
+
+    for batch, noise in zip(steps.batches, steps.noises, strict=True):
+        errors = softmax(x[batch] @ weight.T, axis=1) - np.eye(3)[y[batch]]
+        gradients = errors[:, :, None] * x[batch, None]
+        gradients /= np.maximum(np.linalg.norm(gradients, axis=(1, 2), keepdims=True) / clip, 1)
+        # The divisor is the expected size of a batch, since its true size is secret.
+        weight -= LR * (gradients.sum(axis=0) + noise.reshape(3, 4)) / (rate * len(x))
+    np.testing.assert_allclose(run.model.weight.detach(), weight, atol=5e-6)
+
+
+def test_batches_have_the_secret_members_and_sizes_that_the_accountant_assumes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    steps = PrivateSteps(monkeypatch)
+    options = {"of": "records", "epsilon": 1, "local_steps": 30, "batch_size": 50, "shuffle": None}
+    for _ in range(2):
+        train_in_order(nn.Linear(4, 3, bias=False), [points(100)], rounds=1, seed=0, **options)
+    # Each of these assertions fails by chance with a probability below 1e-15.
+    assert len(set(map(frozenset, steps.batches))) == 60
+    assert len(set(map(len, steps.batches))) > 2
+    assert set().union(*steps.batches) == set(range(100))
+    assert all(len(set(batch)) == len(batch) for batch in steps.batches)
 
 
 RECORDS = {"of": "records", "epsilon": 8, "shuffle": None}

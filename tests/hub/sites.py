@@ -122,7 +122,7 @@ class Seen:
 
 
 class Sites:
-    """Sites with the same rules. Each has the table `NAME.csv` of the folder as `patients`."""
+    """Sites in one process. Each has the table `NAME.csv` of the folder as `patients`."""
 
     def __init__(self, folder: Path, patch: pytest.MonkeyPatch, *names: str, keys: bool = True) -> None:
         self.folder, self.names, self._patch, self._number = folder, names, patch, 0
@@ -142,8 +142,14 @@ class Sites:
         (self.folder / f"{name}.yaml").write_text(yaml.safe_dump({**own, **rules}))
         return read_settings(DeviceSettings, self.folder / f"{name}.yaml")
 
-    def run(self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice") -> Seen:
-        """Make a run. Without `judges`, the sites start it unchecked, so that only their floors hold."""
+    def run(
+        self, study: Any, rules: Any, *, judges: bool = True, owner: str = "alice", rules_by_site: Any = None
+    ) -> Seen:
+        """Make a run. Without `judges`, the sites start it unchecked, so that only their floors hold.
+
+        `rules_by_site` replaces the `rules` of the sites that it names. Each site judges the run by its own
+        rules, and tells them to the hub. But all threads share the floors of the last site that has rules.
+        """
         os.environ[floors.FLOORS], self._number = "", self._number + 1
         logged_warnings.clear()  # a real run has new processes
         submission = study
@@ -153,7 +159,8 @@ class Sites:
         hosts = dict(zip(submission.study.actors or self.names, self.names, strict=False))
         run = Assignment(self._number, owner, os.urandom(8).hex(), hosts)
         seen = self._seen = Seen(folder=self.folder / "results" / run.token)
-        machines = {name: self.settings(name, rules) for name in hosts.values()}
+        own_rules = rules_by_site or {}
+        machines = {name: self.settings(name, own_rules.get(name, rules)) for name in hosts.values()}
         seen.reasons += filter(
             None, (refusal_reason(each, run, submission) for each in machines.values() if judges)
         )

@@ -17,6 +17,7 @@ from roleml.hub.execution import network
 from roleml.hub.site_rules.budget import LEDGER, Charge, Ledger, Payer
 from roleml.messaging.envelope import Answer
 from tests.hub.sites import Sites, network_run, write_tables
+from tests.private_steps import PrivateSteps
 from tests.programs import ROOT
 
 dp_accounting = pytest.importorskip("dp_accounting")
@@ -80,6 +81,43 @@ def test_training_with_private_records_is_charged(tmp_path: Path, monkeypatch: p
     run = network_run(**model, updates=None, epsilon=2, of="records", batch_size=64)
     seen = Sites(tmp_path, monkeypatch, "north", keys=False).run(run, {"epsilon": 3})
     assert (seen.reasons, seen.error, spent(tmp_path)) == ([], "", pytest.approx(2))
+
+
+def run_with_local_steps(local_steps: int, batch_size: int) -> dict[str, Any]:
+    """Return two rounds that protect the records, and train on all 60 rows of a site."""
+    model = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2, "bias": False}}
+    privacy = {"updates": None, "epsilon": 1, "of": "records", "clip": 0.5}
+    return network_run(
+        **model, **privacy, rounds=2, test=0, validation=0, local_steps=local_steps, batch_size=batch_size
+    )
+
+
+@pytest.mark.extra
+@pytest.mark.parametrize(("local_steps", "batch_size", "rate"), [(2, 16, 1 / 4), (7, 16, 1 / 4), (3, 64, 1)])
+def test_the_budget_pays_for_the_true_local_steps(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, local_steps: int, batch_size: int, rate: float
+) -> None:
+    write_tables(tmp_path)
+    steps = PrivateSteps(monkeypatch)
+    sites = Sites(tmp_path, monkeypatch, "north", keys=False)
+    seen = sites.run(run_with_local_steps(local_steps, batch_size), {"epsilon": 3})
+    assert (seen.reasons, seen.error, len(steps.batches)) == ([], "", 2 * local_steps)
+    assert spent(tmp_path) == pytest.approx(steps.epsilon(rate, clip=0.5), rel=1e-3)
+    assert 0.97 < spent(tmp_path) < 1 + 1e-6
+
+
+@pytest.mark.extra
+def test_a_site_takes_no_step_that_its_ledger_refuses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first round is charged twice, as after a crash. The trainer's own account does not know that."""
+    write_tables(tmp_path)
+    steps = PrivateSteps(monkeypatch)
+    pay = Payer.__call__
+    monkeypatch.setattr(Payer, "__call__", lambda *charge: pay(*charge) and pay(*charge))
+    seen = Sites(tmp_path, monkeypatch, "north", keys=False).run(run_with_local_steps(2, 16), {"epsilon": 3})
+    assert (seen.reasons, seen.error, len(steps.batches)) == ([], "", 2)
+    assert 0.97 < spent(tmp_path) < 1 + 1e-6
 
 
 def test_a_run_that_repeats_a_round_never_costs_more_than_it_has_announced(tmp_path: Path) -> None:

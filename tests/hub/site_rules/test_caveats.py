@@ -125,6 +125,31 @@ def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: An
     assert all(value is None or math.isnan(float(value)) for value in by_class)
 
 
+@pytest.mark.parametrize(
+    ("min_counts", "is_hidden"),
+    [
+        ({"north": 9, "south": 2}, True),
+        ({"north": 2, "south": 9}, True),
+        ({"north": 9}, True),
+        ({"north": 8, "south": 7}, False),
+    ],
+    ids=["first site", "last site", "one site has rules", "just enough rows"],
+)
+def test_the_strictest_min_count_hides_a_small_total(
+    sites: Sites, min_counts: dict[str, int], is_hidden: bool
+) -> None:
+    """The sites test on 8 ill patients in all, and each trains on enough of them for any of these rules."""
+    rows = [f"{30 + number % 41},{'yes' if number < 20 else 'no'}" for number in range(100)]
+    for name in NAMES:
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,readmitted", *rows]))
+    rules = {name: {"min_count": count} for name, count in min_counts.items()}
+    seen = sites.run(network_run(scores=["confusion"], test=0.2, validation=0), {}, rules_by_site=rules)
+    assert (Caveat(CaveatKind.SMALL_TOTALS_HIDDEN) in caveats_of(seen, sites)) == is_hidden
+    confusions = Reader(seen.folder).read().result.scores.headline.confusions
+    totals = [sum(row) for row in confusions.get("confusion", [])]
+    assert totals == ([] if is_hidden else [32, 8])
+
+
 @pytest.mark.parametrize("updates", ["secure-sum", None])
 @pytest.mark.parametrize("run_of", [network_run, trees])
 def test_the_loss_takes_the_place_of_a_hidden_metric(
