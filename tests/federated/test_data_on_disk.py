@@ -391,6 +391,43 @@ def test_a_stream_is_trained_on_except_for_its_held_out_items(numbers):
     assert trained == set(range(300)) - tested
 
 
+def shuffled_stream_batches(seed=0, client=0):
+    """Return the batches of a stream that shuffles itself, with five batches in a pass."""
+    streams = [Stream(lambda: random.sample(range(40), 40)) for _ in range(2)]
+    return read(streams, test=0, validation=0, batch_size=8, seed=seed).batches("train", client)
+
+
+@pytest.mark.parametrize("one_pass", [iter, lambda batches: batches.next_batches(5)], ids=["epochs", "steps"])
+def test_a_shuffled_stream_has_its_own_order_for_each_pass_client_and_seed(one_pass):
+    def read_orders():
+        orders = []
+        for seed, client in itertools.product((0, 1), repeat=2):
+            batches = shuffled_stream_batches(seed, client)
+            orders += [tuple(numbers_in(one_pass(batches))) for _ in range(3)]
+        return orders
+
+    orders = read_orders()
+    assert len(set(orders)) == 12
+    assert all(sorted(order) == list(range(40)) for order in orders)
+    assert read_orders() == orders
+
+
+@pytest.mark.parametrize("done", [3, 5, 12])
+def test_a_shuffled_stream_continues_in_the_order_of_its_stored_pass(done):
+    first, resumed, whole = (shuffled_stream_batches() for _ in range(3))
+    numbers = numbers_in(first.next_batches(done))
+    resumed.load_state_dict(first.state_dict())
+    assert len(resumed) == len(numbers)
+    numbers += numbers_in(resumed.next_batches(20 - done))
+    assert numbers == numbers_in(whole.next_batches(20))
+
+
+def test_each_batch_of_a_stream_has_new_random_numbers():
+    stream = Stream(lambda: (random.randrange(1000) for _ in range(80)))
+    batches = read([stream], test=0, validation=0, batch_size=8).batches("train", 0)
+    assert len({tuple(numbers_in([batch])) for batch in batches.next_batches(20)}) == 20
+
+
 class Sized(Stream):
     def __len__(self):
         return len(self.numbers())

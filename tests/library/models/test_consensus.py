@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from sklearn.base import clone, is_classifier
 from sklearn.linear_model import LinearRegression, LogisticRegression, Ridge
+from sklearn.utils.class_weight import compute_sample_weight
 
 from roleml.library.models.estimators import EstimatorModel
 
@@ -22,9 +23,14 @@ ELASTIC = {"penalty": "elasticnet"} if LogisticRegression().l1_ratio is None els
 STRONG = {"alpha": 100} if hasattr(LogisticRegression(), "alpha") else {"C": 0.01}
 
 
-def federate(estimator: Any, y: Any, rounds: int, *, corrects: bool = True, absent: float = 0) -> Any:
-    """Return the predictions after rounds on four clients of unequal sizes, with rows sorted by target."""
-    parts = np.split(np.argsort(y.reshape(len(y), -1)[:, 0], kind="stable"), [20, 100, 130])
+def federate(
+    estimator: Any, y: Any, rounds: int, *, corrects: bool = True, absent: float = 0, parts: Any = None
+) -> Any:
+    """Return the predictions after rounds on four clients, whose rows have the indices `parts`.
+
+    By default, the clients have unequal sizes, and the rows are sorted by target.
+    """
+    parts = parts or np.split(np.argsort(y.reshape(len(y), -1)[:, 0], kind="stable"), [20, 100, 130])
     task = {"task": "regression", "outputs": y[0].size}
     if is_classifier(estimator):
         task = {"outputs": y.max() + 1}
@@ -65,6 +71,22 @@ def test_a_logistic_regression_reaches_the_fit_on_all_rows(options: Any, classes
         clone(estimator).fit(X, y).predict_proba(X),
         atol=0.005,
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("classes", [2, 3, 4])
+def test_balanced_classes_have_the_weights_of_scikit_learn_at_each_client(classes: int) -> None:
+    """The penalty is strong, so a common factor of all weights changes the fit too."""
+    y = np.digitize(NUMBERS[:, 0], [540, 620, 700][: classes - 1])
+    first_of_last_class = np.flatnonzero(y == classes - 1)[0]
+    parts = np.split(np.arange(len(y)), [40, 120, 170])
+    y[first_of_last_class + 1 : 40] %= classes - 1  # The first client has a single row of the last class.
+    y[parts[2]] %= classes - 1  # The third client has none.
+    weights = np.concatenate([compute_sample_weight("balanced", y[part]) for part in parts])
+    weights[parts[2]] *= (classes - 1) / classes  # The share of a missing class does not go to the others.
+    right = LogisticRegression(tol=1e-7, **STRONG).fit(X, y, sample_weight=weights).predict_proba(X)
+    found = federate(LogisticRegression(class_weight="balanced", **STRONG), y, 50, parts=parts)
+    np.testing.assert_allclose(found, right, atol=0.002)
 
 
 @pytest.mark.slow

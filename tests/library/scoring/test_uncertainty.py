@@ -9,6 +9,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from scipy import stats
+from sklearn.metrics import r2_score
 
 from roleml import federated
 from roleml.library.data.data import read
@@ -158,6 +159,67 @@ def test_samples_of_a_group_that_differ_narrow_the_intervals() -> None:
     for name in ("accuracy", "loss", "f1", "auc"):
         widths = [each[f"{name}.ci_high"] - each[f"{name}.ci_low"] for each in (alike, different)]
         assert widths[1] < 0.7 * widths[0], name
+
+
+def intervals_of_table(rows: pd.DataFrame, scores: list[str], task: str) -> dict[str, float]:
+    """Test on all rows, which have the columns `patient`, `output` of the model, and `target`."""
+    convert = probabilities if task == "classification" else np.asarray
+    model = SimpleNamespace(scores=lambda x: convert(x[:, 0].astype(float)))
+    others = rows.assign(patient=-1 - np.arange(len(rows)))
+    data = read(others, test=rows, target="target", group="patient", task=task, normalize=False, validation=0)
+    batches = data.batches("test")
+    return intervals_of(model, batches, Tally(scores).count(model, batches).scores(), scores)
+
+
+@pytest.mark.parametrize(("patients", "unnamed"), [(7, 0), (20, 0), (12, 5)])
+def test_the_jackknife_leaves_out_one_whole_group_at_a_time(patients: int, unnamed: int) -> None:
+    """Each of the `unnamed` visits lacks its patient, and so is a group of its own."""
+    random = np.random.default_rng(0)
+    count = patients + unnamed
+    group = random.permutation(np.arange(count).repeat([*random.integers(2, 9, patients), *[1] * unnamed]))
+    target = 3 * random.normal(size=len(group))
+    output = target + random.normal(size=count)[group]
+    names = np.where(group < patients, group, np.nan)
+    rows = pd.DataFrame({"patient": names, "output": output, "target": target})
+    found = intervals_of_table(rows, ["r2"], "regression")
+
+    whole = r2_score(target, output)
+    rests = np.array([r2_score(target[group != each], output[group != each]) for each in range(count)])
+    pseudo_values = count * whole - (count - 1) * rests
+    low, high = stats.t.interval(0.95, count - 1, whole, stats.sem(pseudo_values))
+    assert found == pytest.approx({"r2.ci_low": low, "r2.ci_high": min(high, 1)}, abs=1e-5)
+
+
+@pytest.mark.parametrize("patients", [8, 70])
+@pytest.mark.parametrize(
+    ("task", "scores", "tolerance"),
+    [
+        ("regression", ["r2", "mae", "rmse"], 1e-5),
+        ("classification", ["precision", "recall", "f1", "auc"], 0.01),
+    ],
+)
+def test_copies_within_a_group_do_not_narrow_an_interval(
+    patients: int, task: str, scores: list[str], tolerance: float
+) -> None:
+    """Scores of classes have small corrections for the number of samples, and so a wider tolerance."""
+    random = np.random.default_rng(0)
+    target = np.arange(patients) % 2
+    output = target - 0.5 + random.normal(size=patients)
+    rows = pd.DataFrame({"patient": range(patients), "output": output, "target": target})
+    few, many = (intervals_of_table(pd.concat([rows] * n, ignore_index=True), scores, task) for n in (10, 30))
+    assert len(few) == 2 * len(scores)
+    assert many == pytest.approx(few, abs=tolerance)
+
+
+def test_groups_without_a_mistake_count_as_that_many_samples() -> None:
+    """A jackknife sees no error here, so only the number of ill patients gives the interval its width."""
+    patient = np.arange(30).repeat(5)
+    for ill in (4, 12):
+        target = (patient < ill).astype(int)
+        rows = pd.DataFrame({"patient": patient, "output": target - 0.5, "target": target})
+        found = intervals_of_table(rows, ["recall", "precision"], "classification")
+        low, _ = stats.binomtest(ill, ill).proportion_ci(method="wilson")
+        assert [found["recall.ci_low"], found["precision.ci_low"]] == pytest.approx([low, low])
 
 
 def test_groups_give_no_interval_without_the_predictions_for_their_samples() -> None:
