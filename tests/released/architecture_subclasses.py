@@ -6,11 +6,19 @@ import json
 from collections import Counter
 
 import numpy as np
+from four_methods import Linear
 
 import roleml.essentials as rml
 from roleml import federated
 from roleml.library.architectures.gossip import Gossip, GossipObserver, Peer
 from roleml.library.architectures.hierarchy import EdgeAggregator, Hierarchy
+
+
+class Model(Linear):
+    """A model that needs only NumPy, since each run on the virtual clock imports its packages again."""
+
+    def get_params(self):
+        return {"weight": self.weight.copy()}
 
 
 class AgedPeer(Peer):
@@ -93,11 +101,11 @@ def with_class(layout, name, role):
 
 
 if __name__ == "__main__":
-    data = [(np.random.default_rng(n).normal(size=(20, 2)), np.arange(20) % 2) for n in range(3)]
+    data = [(np.random.default_rng(n).normal(size=(20, 4)), np.arange(20) % 3) for n in range(3)]
     devices = {f"client{n + 1}": {"seconds": {"train2": seconds}} for n, seconds in enumerate([10, 13, 17])}
     options = {"rounds": 3, "updates": "half", "clock": "virtual", "devices": devices, "quiet": True}
     losses = []
     for architecture in (Damped(), Aged(), Aged(mode="push"), Timed(), Timed(mode="push")):
-        run = federated.train("mlp", data, architecture=architecture, **options)
+        run = federated.train(Model, data, architecture=architecture, **options)
         losses.append(run.metrics[-1]["val_loss"])
     print(json.dumps(losses))  # noqa: T201

@@ -9,9 +9,15 @@ from pathlib import Path
 import pytest
 
 from tests.programs import Program, run_program
+from tests.released.releases import EARLIER_CLIENTS, LAST_RELEASE
 
-#: the releases whose servers and clients both work with current ones
-RECENT = ("8cd27e4", "a1609ed9", "5c1518a")
+pytestmark = pytest.mark.usefixtures("warm_starts")
+
+#: The first release has no short names.
+TRAINER = "roleml.library.roles.trainer.epoch.EpochTrainer"
+OPTIONS = {"updates": ["delta", "half"], "deadline_s": 600, "evaluate_every": 1}
+#: The weight and the statistic after two rounds with two clients, in the precision of 16 bits.
+RESULT_OF_TWO = pytest.approx((2 * 1.5, 2 * 15), rel=1e-3)
 MODULE = """
 import json, pathlib, sys
 import numpy as np
@@ -82,7 +88,7 @@ def run(tmp_path: Path, broker_url: str, package_of):
             for n, (version, model) in enumerate(clients):
                 data = {"constructor": "mine.data", "constructor_args": {"n": n}}
                 elements = {"model": {"class": f"mine.{model}"}, "dataset": data, "dataset_test": data}
-                config = {"name": names[n], "roles": {"trainer": {"class": "epoch", "impl": elements}}}
+                config = {"name": names[n], "roles": {"trainer": {"class": TRAINER, "impl": elements}}}
                 (tmp_path / f"{n}.yaml").write_text(json.dumps({**config, **common}))
                 client = Program(tmp_path, "roleml", "run", f"{n}.yaml", PYTHONPATH=package_of(version))
                 started.append(stack.enter_context(client))
@@ -97,15 +103,16 @@ def run(tmp_path: Path, broker_url: str, package_of):
     return start
 
 
-@pytest.mark.parametrize(
-    ("server", "client"),
-    [(None, client) for client in (*RECENT, "f6580d3")] + [(server, None) for server in RECENT],
-)
+@pytest.mark.parametrize(("server", "client"), [(None, LAST_RELEASE), (LAST_RELEASE, None)])
 def test_clients_of_two_versions_train_together(run, server, client):
-    options = {"updates": ["delta", "half"], "deadline_s": 600, "evaluate_every": 1, "at_least": 1.0}
-    result = run(server, [(client, "Model"), (server, "Model")], **options)
-    assert result == pytest.approx((2 * 1.5, 2 * 15), rel=1e-3)  # the precision of 16 bits
+    assert run(server, [(client, "Model"), (server, "Model")], at_least=1.0, **OPTIONS) == RESULT_OF_TWO
 
 
-def test_an_earlier_client_does_not_end_the_checks_of_answers(run):
-    assert run(None, [("f6580d3", "Model"), (None, "Broken")]) == (2 * 1, 2 * 10)
+@pytest.mark.parametrize("version", EARLIER_CLIENTS[1:])
+def test_an_earlier_client_trains_and_does_not_end_the_checks_of_answers(run, version):
+    assert run(None, [(version, "Model"), (None, "Model"), (None, "Broken")], **OPTIONS) == RESULT_OF_TWO
+
+
+def test_a_run_goes_on_without_a_client_of_the_first_release(run):
+    """That release has another layout of queues, so its actors count as offline."""
+    assert run(None, [(EARLIER_CLIENTS[0], "Model"), (None, "Model")], min_clients=1) == (2 * 2, 2 * 20)

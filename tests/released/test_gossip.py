@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests import four_methods
 from tests.programs import Program, run_program
+from tests.released.releases import EARLIER_PEER, LAST_RELEASE
 from tests.released.test_actors import MODULE
 
 pytestmark = pytest.mark.usefixtures("warm_starts")
@@ -56,6 +58,7 @@ def test_a_checkpoint_continues_with_its_rule(tmp_path, package_of, mode):
 @pytest.mark.slow
 def test_subclasses_of_peers_observers_and_aggregators_keep_their_results(tmp_path, package_of):
     shutil.copy(Path(__file__).with_name("architecture_subclasses.py"), tmp_path / "study.py")
+    shutil.copy(four_methods.__file__, tmp_path)
     losses = []
     for version in ("8cd27e4", None):
         code, text = run_program(tmp_path, "study", PYTHONPATH=package_of(version))
@@ -67,14 +70,16 @@ def test_subclasses_of_peers_observers_and_aggregators_keep_their_results(tmp_pa
 
 
 @pytest.mark.broker
-@pytest.mark.parametrize("observer", [None, "8cd27e4"])
-def test_released_and_current_peers_gossip_in_both_modes(tmp_path, broker_url, package_of, observer):
+@pytest.mark.parametrize(
+    ("observer", "peer"), [(None, LAST_RELEASE), (LAST_RELEASE, LAST_RELEASE), (None, EARLIER_PEER)]
+)
+def test_released_and_current_peers_gossip_in_both_modes(tmp_path, broker_url, package_of, observer, peer):
     (tmp_path / "mine.py").write_text(MODULE)
     common = {"broker": broker_url, "log_file_path": ""}
     model = {"class": "mine.Model"}
     with ExitStack() as stack:
         started = []
-        for n, version in enumerate([None, "8cd27e4"]):
+        for n, version in enumerate([None, peer]):
             data = {"constructor": "mine.data", "constructor_args": {"n": n}}
             trainer = {"class": "epoch", "impl": {"model": model, "dataset": data}}
             config = {"name": f"client{n}", "roles": {"trainer": trainer, "peer": f"{GOSSIP}.Peer"}}

@@ -13,14 +13,16 @@ from roleml.hub.site_rules.site_record import SiteRecord
 from tests.broker.broker import Broker
 from tests.hub.sites import network_run, write_tables
 from tests.hub.world import world_on, write
+from tests.released.releases import EARLIER_SITE, LAST_RELEASE
 
 pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.usefixtures("warm_starts")]
 
 SITES = ["north", "south", "west"]
 
 
-@pytest.mark.parametrize("version", ["a1609ed9", "8cd27e4"])
-@pytest.mark.parametrize("released", ["hub", "south"])
+@pytest.mark.parametrize(
+    ("released", "version"), [("hub", LAST_RELEASE), ("south", LAST_RELEASE), ("south", EARLIER_SITE)]
+)
 def test_a_released_hub_or_site_trains_with_current_ones(
     broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, released: str, version: str
 ) -> None:
@@ -49,11 +51,7 @@ def test_a_released_hub_or_site_trains_with_current_ones(
     assert [record.find("1").state for record in records.values()] == ["ended", "ended", "failed"]
     assert "Traceback" in (tmp_path / "roleml-west/runs/1/errors.log").read_text()
     assert uses["north"].purpose == "sepsis"
-    if version == "8cd27e4":
-        assert (described, uses["north"].other_sites) == (SITES, ["south", "west"])
-        assert (view.present, list(view.failures)) == (2, ["west"])
-    elif released == "hub":
-        assert (described, uses["north"].other_sites) == ([], None)
-    else:
-        assert (described, uses["north"].other_sites) == (["north", "west"], ["south", "west"])
-        assert (view.present, list(view.failures)) == (2, ["west"])
+    assert uses["north"].other_sites == ["south", "west"]
+    assert (view.present, list(view.failures)) == (2, ["west"])
+    # a site of a1609ed9 does not describe itself to the hub
+    assert described == (["north", "west"] if version == "a1609ed9" else SITES)
