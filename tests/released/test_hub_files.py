@@ -1,9 +1,11 @@
-"""The last release reads the files that a hub and its sites write today."""
+"""Released versions read the files that a hub and its sites write today."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
+
+import pytest
 
 from roleml.hub.at_hub.invitations import invite_device, invite_user, write_hub_file
 from roleml.hub.at_hub.key_directory import KeyDirectory
@@ -16,6 +18,7 @@ from roleml.hub.site_rules.budget import Charge, Ledger
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.library.conductor.fleet import FleetOptions
 from tests.programs import run_program
+from tests.released.releases import LAST_RELEASE
 
 READER = """
 import json
@@ -23,13 +26,17 @@ from pathlib import Path
 
 import roleml
 from roleml.hub.budget import Ledger
-from roleml.hub.keys import KeyDirectory
 from roleml.hub.login import user_login
 from roleml.hub.messages import CheckIn
 from roleml.hub.settings import DeviceSettings, HubSettings, read_settings
 from roleml.hub.site_record import SiteRecord
 from roleml.hub.store import Folder, Store
 from roleml.hub.submission import Submission
+
+try:
+    from roleml.hub.at_hub.key_directory import KeyDirectory
+except ImportError:  # an internal name, which a1609ed9 has elsewhere
+    from roleml.hub.keys import KeyDirectory
 
 state, submissions = Store([Folder(Path("queue"))]).load()
 record = SiteRecord(Path())
@@ -46,7 +53,8 @@ print(json.dumps({
 """
 
 
-def test_a1609ed9_reads_the_files_of_a_hub_and_a_device(tmp_path: Path, package_of) -> None:
+@pytest.mark.parametrize("version", ["a1609ed9", LAST_RELEASE])
+def test_a_release_reads_the_files_of_a_hub_and_a_device(tmp_path: Path, package_of, version: str) -> None:
     def login(name: str) -> dict[str, str]:
         return {"broker": f"amqp://{name}@127.0.0.1:1/study", "password": "secret"}
 
@@ -63,10 +71,10 @@ def test_a1609ed9_reads_the_files_of_a_hub_and_a_device(tmp_path: Path, package_
     record.approve("1")
 
     (tmp_path / "reader.py").write_text(READER)
-    code, output = run_program(tmp_path, "reader", PYTHONPATH=package_of("a1609ed9"))
+    code, output = run_program(tmp_path, "reader", PYTHONPATH=package_of(version))
     assert code == 0, output
     assert json.loads(output) == {
-        "package": package_of("a1609ed9"),
+        "package": package_of(version),
         "devices": ["north"],
         "min_count": 5,
         "user": "alice",

@@ -1,4 +1,4 @@
-"""A hub or site of a1609ed9 refuses a run with a later option, and can build the roles of the others."""
+"""A released hub or site refuses a run with a later option, and can build the roles of the others."""
 
 from __future__ import annotations
 
@@ -15,19 +15,24 @@ from roleml.experiments.short_form.options import TRAINING
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.common.submission import Submission
+from tests.released.releases import LAST_RELEASE
 
 #: Its hub, its sites and the processes of its runs all begin with `unpack`.
 JUDGE = """
 import pathlib, sys
 from roleml.experiments.short_form.options import TRAINING
 from roleml.hub.messages import Assignment
-from roleml.hub.policy import refusal
 from roleml.hub.settings import DeviceSettings
 from roleml.hub.submission import Submission
 from roleml.shared.importing import as_class
 
+try:
+    from roleml.hub.site_rules.policy import refusal_reason as refusal
+except ImportError:  # an internal name, which a1609ed9 has elsewhere
+    from roleml.hub.policy import refusal
+
 print(*TRAINING.fields)
-site = DeviceSettings(name="north", data={"*": "north.csv"})
+site = DeviceSettings(name="north", data={"*": "north.csv"}, allow=["pandas.read_csv"])
 for file in sys.argv[1:]:
     try:
         submission = Submission.unpack(pathlib.Path(file).read_bytes())
@@ -92,6 +97,8 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("deadline_s", {"architecture": "gossip", "deadline_s": 9}),
     ("wait_for_lost", {"architecture": "async", "wait_for_lost": True}),
 ]
+#: the features of `REFUSED` that the last release lacks too
+UNRELEASED: set[str] = set()
 
 
 @pytest.fixture(autouse=True)
@@ -106,6 +113,12 @@ def packed(**options: Any) -> bytes:
     return Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().pack()
 
 
+def judge(package: str, run_count: int) -> list[str]:
+    """Return a line with the options of a package, and then its answer to each of the numbered files."""
+    command = [sys.executable, "-c", JUDGE, *map(str, range(run_count))]
+    return subprocess.check_output(command, env={**os.environ, "PYTHONPATH": package}, text=True).splitlines()
+
+
 @pytest.mark.slow
 @pytest.mark.extra
 def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
@@ -115,16 +128,17 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     for number, (_, options) in enumerate(runs):
         Path(str(number)).write_bytes(packed(**options))
         Submission.unpack(Path(str(number)).read_bytes())  # this version has each feature
-    command = [sys.executable, "-c", JUDGE, *map(str, range(len(runs)))]
-    printed = subprocess.check_output(
-        command, env={**os.environ, "PYTHONPATH": package_of("a1609ed9")}, text=True
-    )
-    released_options, *lines = printed.splitlines()
+    released_options, *lines = judge(package_of("a1609ed9"), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
         assert answer in line, options
     later_options = {name for name, field in TRAINING.fields.items() if field.option.on_sites}
     later_options -= set(released_options.split())
     assert later_options <= {name for _, options in runs for name in options}, "add it to one of the lists"
+
+    refusals = {f"later RoleML for {feature}" for feature in UNRELEASED}
+    _, *lines = judge(package_of(LAST_RELEASE), len(runs))
+    for (answer, options), line in zip(runs, lines, strict=True):
+        assert (answer if answer in refusals else "accepted") in line, options
 
 
 def test_a_current_hub_checks_that_an_own_coordinator_applies_its_options() -> None:
