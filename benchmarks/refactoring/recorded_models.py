@@ -1,6 +1,6 @@
-"""The models of Lightning, Keras, Hugging Face and plain NumPy that `recorded_runs.py` trains.
+"""The models and losses that the runs of `recorded_runs.py` train.
 
-Each function imports its framework, so a record of other runs does not wait for it.
+Lightning, Keras and transformers are imported where they are used, so that other runs do not wait for them.
 """
 
 from __future__ import annotations
@@ -10,9 +10,64 @@ from typing import Any
 
 import numpy as np
 import torch
+from recorded_data import CLASSES, FEATURES
 from torch import nn
 
+PRETRAINED = "tiny-bert"
 WORDS = ("<pad>", "<unk>", "a", "b", "c")
+
+
+def make_classifier() -> nn.Module:
+    return nn.Sequential(nn.Linear(FEATURES, 8), nn.ReLU(), nn.Linear(8, CLASSES))
+
+
+def make_classifier_with_buffers_and_dropout() -> nn.Module:
+    return nn.Sequential(
+        nn.Linear(FEATURES, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Dropout(0.2), nn.Linear(8, CLASSES)
+    )
+
+
+def make_partly_frozen_classifier() -> nn.Module:
+    module = make_classifier()
+    module[0].requires_grad_(False)
+    return module
+
+
+def make_regressor() -> nn.Module:
+    return nn.Sequential(nn.Linear(FEATURES, 8), nn.Tanh(), nn.Linear(8, 1))
+
+
+def make_image_classifier() -> nn.Module:
+    """Return a network for colour images of 8 x 8 pixels."""
+    return nn.Sequential(nn.Conv2d(3, 4, 3), nn.ReLU(), nn.Flatten(), nn.Linear(4 * 6 * 6, CLASSES))
+
+
+def fit_with_clipping(model: nn.Module, batches: Any, optimizer: torch.optim.Optimizer) -> None:
+    """Train for one epoch, as a user's own `fit` does."""
+    for inputs, labels in batches:
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(model(inputs), labels).backward()
+        nn.utils.clip_grad_norm_(model.parameters(), 0.5)
+        optimizer.step()
+
+
+def fit_with_own_loader(model: nn.Module, batches: Any, optimizer: torch.optim.Optimizer) -> None:
+    fit_with_clipping(model, torch.utils.data.DataLoader(batches.dataset, batch_size=20), optimizer)
+
+
+def make_denoiser() -> nn.Module:
+    return nn.Conv2d(1, 1, 1)
+
+
+def make_segmenter() -> nn.Module:
+    return nn.Conv2d(1, 2, 1)
+
+
+def cox_loss(risk: torch.Tensor, time: torch.Tensor, event: torch.Tensor) -> torch.Tensor:
+    """Return a loss that compares the patients of a batch, and so depends on the batch size."""
+    at_risk = time[None, :] >= time[:, None]
+    log_totals = (risk[:, 0].exp() * at_risk).sum(1).log()
+    return ((log_totals - risk[:, 0]) * event).sum() / event.sum().clamp(min=1)
 
 
 def make_lightning_module(inputs: int, outputs: int) -> Any:

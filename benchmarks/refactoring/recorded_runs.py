@@ -1,36 +1,29 @@
-"""The runs that `same_results.py` records, with their models and data.
+"""The runs that `same_results.py` records.
 
-Each run is small and has a seed. To add one, add a row to `list_runs`. A run must give the same bits each
-time. It therefore needs the virtual clock if it has noise or random transforms, or if its result depends on
-the order in which answers arrive.
+Each run is small and has a seed. To add one, add a row. A run must give the same bits each time. It therefore
+needs the virtual clock if it has noise for privacy, or if its result depends on the order in which answers
+arrive. The part of its name before the slash is its group, by which `recording.py` carries it out.
 """
 
 from __future__ import annotations
 
-import csv
-from collections.abc import Iterable
-from pathlib import Path
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import numpy as np
+import recorded_data as data
+import recorded_models as models
 import torch
-from PIL import Image
-from recorded_models import LinearInNumPy, make_keras_model, make_lightning_module, write_pretrained_model
+from recorded_applications import list_applications
+from recorded_data import CLASSES, IMAGES, TABLE, TEXTS
+from recorded_models import PRETRAINED
 from sklearn.linear_model import LogisticRegression, Ridge, SGDClassifier
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
-from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-#: the keyword arguments of `federated.train`, or of `federated.statistics` if they have no model
+#: the keyword arguments of `federated.train` or `federated.statistics`, or an application's configuration
 Options = dict[str, Any]
-
-SAMPLES = 240
-FEATURES = 6
-CLASSES = 3
-TABLE = "patients.csv"
-IMAGES = "images"
-PRETRAINED = "tiny-bert"
 
 ALGORITHMS = (
     "fedavg fedprox scaffold fednova fedbn ditto fedadam fedyogi fedadagrad fedavgm median trimmed-mean"
@@ -47,102 +40,46 @@ UPDATES = {
     "zstd": ["zstd"],
     "secure-sum": ["secure-sum"],
 }
+VIRTUAL = {"clock": "virtual", "devices": "phone"}
+PRIVATE = {**VIRTUAL, "seeded_noise": True, "epsilon": 8}
 
-
-def make_classifier() -> nn.Module:
-    return nn.Sequential(nn.Linear(FEATURES, 8), nn.ReLU(), nn.Linear(8, CLASSES))
-
-
-def make_classifier_with_buffers_and_dropout() -> nn.Module:
-    return nn.Sequential(
-        nn.Linear(FEATURES, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Dropout(0.2), nn.Linear(8, CLASSES)
-    )
-
-
-def make_partly_frozen_classifier() -> nn.Module:
-    module = make_classifier()
-    module[0].requires_grad_(False)
-    return module
-
-
-def make_regressor() -> nn.Module:
-    return nn.Sequential(nn.Linear(FEATURES, 8), nn.Tanh(), nn.Linear(8, 1))
-
-
-def make_image_classifier() -> nn.Module:
-    """Return a network for colour images of 8 x 8 pixels."""
-    return nn.Sequential(nn.Conv2d(3, 4, 3), nn.ReLU(), nn.Flatten(), nn.Linear(4 * 6 * 6, CLASSES))
-
-
-def fit_with_clipping(model: nn.Module, batches: Any, optimizer: torch.optim.Optimizer) -> None:
-    """Train for one epoch, as a user's own `fit` does."""
-    for inputs, labels in batches:
-        optimizer.zero_grad()
-        nn.functional.cross_entropy(model(inputs), labels).backward()
-        nn.utils.clip_grad_norm_(model.parameters(), 0.5)
-        optimizer.step()
-
-
-def make_samples() -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return inputs, a class for each sample, and a number for each sample."""
-    generator = np.random.default_rng(0)
-    inputs = generator.normal(size=(SAMPLES, FEATURES)).astype(np.float32)
-    labels = inputs[:, :CLASSES].argmax(axis=1)
-    numbers = 100 + 20 * inputs[:, 0] - 5 * inputs[:, 1]
-    return inputs, labels, numbers
-
-
-def write_data_files(runs: Iterable[Options]) -> None:
-    """Write a table and images into the current folder, and a pretrained model if a run needs it."""
-    if any(options.get("model") == PRETRAINED for options in runs):
-        write_pretrained_model(PRETRAINED)
-    inputs, labels, numbers = make_samples()
-    with Path(TABLE).open("w", newline="", encoding="utf-8") as file:
-        table = csv.writer(file)
-        table.writerow(["site", "patient", "admitted", "age", "glucose", "ward", "cost", "readmitted"])
-        for row in range(SAMPLES):
-            site = ("north", "south", "west")[row // 2 % 3]
-            admitted = f"2024-{row % 12 + 1:02}-{row % 28 + 1:02}"
-            age = round(60 + 10 * float(inputs[row, 0]))
-            glucose = f"{6 + inputs[row, 1]:.1f}" if row % 11 else ""
-            ward = ("surgery", "cardiology", "geriatrics")[labels[row]]
-            readmitted = "yes" if inputs[row, 0] + inputs[row, 3] > 0 else "no"
-            table.writerow([site, f"p{row // 2}", admitted, age, glucose, ward, numbers[row], readmitted])
-
-    generator = np.random.default_rng(1)
-    for channel, colour in enumerate(("red", "green", "blue")):
-        folder = Path(IMAGES, colour)
-        folder.mkdir(parents=True)
-        for number in range(20):
-            pixels = generator.integers(0, 180, size=(12, 12, 3), dtype=np.uint8)
-            pixels[:, :, channel] += 60
-            Image.fromarray(pixels).save(folder / f"{number}.png")
+#: The runs that the last release refuses, with a part of each message. Only these may fail on both sides.
+REFUSALS = {
+    "stream/late-class": "the data have 2 classes",
+    "stream/read-once": "a stream has no items for a further pass",
+    "stream/prefetch": "'prefetch' has no effect on a stream",
+    "stream/own-loader-in-fit": "the samples of a stream have no index",
+    "stream/noise-for-records": "a stream has its own order",
+}
 
 
 def list_runs() -> dict[str, Options]:
     """Return the options of each run by its name. The runs need the files of `write_data_files`."""
-    inputs, labels, numbers = make_samples()
-    dataset = TensorDataset(torch.from_numpy(inputs), torch.from_numpy(labels))
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(0)  # for the weights of the modules that are built here
+        return list_trainings() | list_streams() | list_loaders() | list_submissions() | list_applications()
+
+
+def list_trainings() -> dict[str, Options]:
+    """Return the runs that vary the method, the model, the files and the hosting."""
+    inputs, labels, numbers = data.make_samples()
+    dataset = data.make_dataset()
     loader = DataLoader(dataset, batch_size=10, shuffle=True)
 
     # Options that are left out here keep their defaults, so a record also notices a changed default.
     small = {"clients": 4, "rounds": 3, "seed": 1}
     built_in = {**small, "model": "mlp", "data": "digits"}
-    module = {**small, "model": make_classifier, "data": (inputs, labels)}
+    module = {**small, "model": models.make_classifier, "data": (inputs, labels)}
+    light = {**module, "model": "mlp"}  # the process of the virtual clock imports only NumPy for it
     full_batches = {"batch_size": 8, "drop_last": True}  # batch normalisation fails on a single sample
-    buffers = {**module, **full_batches, "model": make_classifier_with_buffers_and_dropout}
-    images = {**small, "model": make_image_classifier, "data": IMAGES, "size": 8}
+    buffers = {**module, **full_batches, "model": models.make_classifier_with_buffers_and_dropout}
+    images = {**small, "model": models.make_image_classifier, "data": IMAGES, "size": 8}
     sites = {"data": TABLE, "by": "site", "seed": 1}
     table = {**sites, "model": "mlp", "rounds": 3, "target": "readmitted", "ignore": ["patient", "admitted"]}
     trees = {**table, "model": "trees"}
     regression = {**small, "data": (inputs, numbers)}
     one_hot = {**small, "data": (inputs, np.eye(CLASSES, dtype=np.float32)[labels])}
-    texts = [" ".join("abc"[at] for at in np.argsort(row[:CLASSES])) for row in inputs]
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(0)
-        built_module = make_partly_frozen_classifier()
-    virtual = {"clock": "virtual", "devices": "phone"}
-    private = {**virtual, "seeded_noise": True, "epsilon": 8}
+    pretrained = {**small, "model": PRETRAINED}
 
     runs: dict[str, Options] = {}
     for architecture in ("server", "hierarchy", "gossip", "local", "pooled"):
@@ -153,8 +90,8 @@ def list_runs() -> dict[str, Options]:
     for name, steps in UPDATES.items():
         runs[f"updates/{name}"] = {**built_in, "updates": steps}
     return runs | {
-        "architecture/async/built-in": {**built_in, **virtual, "architecture": "async"},
-        "architecture/async/torch": {**module, **virtual, "architecture": "async"},
+        "architecture/async/built-in": {**light, **VIRTUAL, "architecture": "async"},
+        "architecture/async/torch": {**module, **VIRTUAL, "architecture": "async"},
         "updates/secure-sum-in-hierarchy": {
             **built_in,
             "clients": 6,
@@ -168,36 +105,54 @@ def list_runs() -> dict[str, Options]:
         "division/classes": {**built_in, "clients": 5, "classes_per_client": 4},
         "model/scikit-learn": {**module, "model": SGDClassifier(loss="log_loss", random_state=0)},
         "model/adam": {**module, "optimizer": "adam"},
-        "model/frozen": {**module, "model": make_partly_frozen_classifier},
-        "model/own-fit": {**module, "fit": fit_with_clipping},
-        "model/regression": {**module, "model": make_regressor, "data": (inputs, numbers)},
-        "model/built": {**module, "model": built_module},
-        "model/one-hot": {**one_hot, "model": make_classifier, "loss": "cross-entropy"},
+        "model/frozen": {**module, "model": models.make_partly_frozen_classifier},
+        "model/own-fit": {**module, "fit": models.fit_with_clipping},
+        "model/regression": {**module, "model": models.make_regressor, "data": (inputs, numbers)},
+        "model/built": {**module, "model": models.make_partly_frozen_classifier()},
+        "model/one-hot": {**one_hot, "model": models.make_classifier, "loss": "cross-entropy"},
         "model/raw": {**module, "data": loader, "raw": True},
         "model/logistic": {**module, "model": LogisticRegression(), "baselines": True},
         "model/pipeline": {**regression, "model": make_pipeline(StandardScaler(), Ridge())},
-        "model/four-methods": {**regression, "model": LinearInNumPy},
-        "model/pretrained": {**small, "model": PRETRAINED, "data": (texts, labels)},
-        "model/lightning": {**module, "model": make_lightning_module},
-        "model/lightning-one-hot": {**one_hot, "model": make_lightning_module},
-        "model/lightning-regression": {**regression, "model": make_lightning_module},
-        "model/lightning-as-torch": {**module, "model": make_lightning_module, "loss": "cross-entropy"},
-        "model/keras": {**module, "model": make_keras_model},
+        "model/four-methods": {**regression, "model": models.LinearInNumPy},
+        "model/pretrained": {**pretrained, "data": (data.make_texts(), labels)},
+        "texts/table": {**pretrained, "data": TEXTS, "text": "note", "target": "label"},
+        "texts/truncated": {
+            **pretrained,
+            "data": (data.make_texts(), labels),
+            "model_args": {"max_tokens": 2},
+        },
+        "model/lightning": {**module, "model": models.make_lightning_module},
+        "model/lightning-one-hot": {**one_hot, "model": models.make_lightning_module},
+        "model/lightning-regression": {**regression, "model": models.make_lightning_module},
+        "model/lightning-as-torch": {
+            **module,
+            "model": models.make_lightning_module,
+            "loss": "cross-entropy",
+        },
+        "model/keras": {**module, "model": models.make_keras_model},
         "model/keras-one-hot": {
             **one_hot,
-            "model": make_keras_model,
+            "model": models.make_keras_model,
             "model_args": {"loss": "categorical_crossentropy"},
         },
-        "model/keras-regression": {**regression, "model": make_keras_model},
-        "model/keras-as-torch": {**module, "model": make_keras_model, "algorithm": "fedprox"},
+        "model/keras-regression": {**regression, "model": models.make_keras_model},
+        "model/keras-as-torch": {**module, "model": models.make_keras_model, "algorithm": "fedprox"},
         "data/dataset": {**module, "data": dataset},
         "data/loader": {**module, "data": loader},
         "data/images": images,
-        "data/augmented-images": {**images, **virtual, "augment": ["RandomHorizontalFlip"]},
+        "data/augmented-images": {**images, **VIRTUAL, "augment": ["RandomHorizontalFlip"]},
         "data/table": table,
         "data/table-regression": {**table, "target": "cost"},
         "data/table-with-groups": {**table, "group": "patient", "ignore": ["admitted"]},
         "data/table-by-time": {**table, "time_column": "admitted", "ignore": ["patient"]},
+        "data/table-with-groups-by-time": {
+            **table,
+            "group": "patient",
+            "time_column": "admitted",
+            "ignore": None,
+        },
+        "data/images-as-targets": {**small, "model": models.make_denoiser, "data": data.make_noisy_images()},
+        "data/masks-as-targets": {**small, "model": models.make_segmenter, "data": data.make_masked_images()},
         "hosting/separate-actors": {**buffers, "separate_actors": True},
         "hosting/shared-models": {**module, "clients": 12},
         "hosting/workers": {**built_in, "workers": 2},
@@ -209,9 +164,88 @@ def list_runs() -> dict[str, Options]:
         "trees/secure-sum": {**trees, "updates": "secure-sum"},
         "statistics/plain": sites,
         "statistics/secure-sum": {**sites, "updates": "secure-sum"},
-        "virtual-clock/server": {**built_in, **virtual},
-        "virtual-clock/gossip": {**built_in, **virtual, "architecture": "gossip"},
+        "virtual-clock/server": {**light, **VIRTUAL},
+        "virtual-clock/gossip": {**light, **VIRTUAL, "architecture": "gossip"},
         "privacy/clip": {**built_in, "clip": 0.1},
-        "privacy/clients": {**built_in, **private},
-        "privacy/records": {**module, **private, "of": "records"},
+        "privacy/clients": {**light, **PRIVATE},
+        "privacy/records": {**module, **PRIVATE, "of": "records"},
+        "resumed/adam": {**buffers, "optimizer": "adam"},
+        "resumed/scaffold": {**module, "algorithm": "scaffold", "per_round": 3},
+        "resumed/gossip": {**built_in, "architecture": "gossip"},
+        "resumed/top-k": {**built_in, "updates": UPDATES["top-k"]},
+        "resumed/logistic": {**table, "model": LogisticRegression()},
+        "resumed/trees": trees,
+    }
+
+
+def list_streams() -> dict[str, Options]:
+    """Return the runs on finite and endless streams."""
+    items = [data.make_items(seed) for seed in (1, 2)]
+    by_class = [sorted(each, key=lambda item: item[1]) for each in items]
+    late_class = [sorted(each, key=lambda item: item[1] == 2) for each in items]
+
+    def in_loaders(items_by_client: Iterable[Iterable[data.Item]]) -> list[DataLoader]:
+        return [DataLoader(data.Stream(each), batch_size=32) for each in items_by_client]
+
+    finite = {"model": models.make_classifier, "data": in_loaders(items), "rounds": 2, "seed": 1}
+    endless = {**finite, "data": [data.EndlessStream(1), data.EndlessStream(2)], "local_steps": 4}
+    validation, test = in_loaders([data.make_items(3), data.make_items(4)])
+    return {
+        "stream/finite": finite,
+        "stream/in-own-order": {**finite, "shuffle": False},
+        "stream/sorted-by-class": {**finite, "data": in_loaders(by_class), "shuffle": True},
+        "stream/late-class": {**finite, "data": in_loaders(late_class)},
+        "stream/read-once": {**finite, "data": in_loaders(map(iter, items))},
+        "stream/prefetch": {**finite, "prefetch": 2},
+        "stream/own-loader-in-fit": {**finite, "fit": models.fit_with_own_loader},
+        "stream/noise-for-records": {**finite, **PRIVATE, "of": "records"},
+        "stream/with-length": {**finite, "data": [data.SizedStream(each) for each in items]},
+        "stream/augmented": {**finite, "data": [data.NoisyStream(each) for each in items]},
+        "stream/divided": {**finite, "data": data.Stream(items[0]), "clients": 2},
+        "stream/for-validation-and-test": {**finite, "validation": validation, "test": test},
+        "stream/local-steps": {**finite, "local_steps": 8},
+        "stream/endless": endless,
+        "resumed/finite-stream": finite,
+        "resumed/endless-stream": endless,
+    }
+
+
+def list_loaders() -> dict[str, Options]:
+    """Return the runs on loaders with workers, and those with loaders for validation and test."""
+    small = {"model": models.make_classifier, "clients": 2, "rounds": 2, "seed": 1}
+    tensors = data.make_dataset(slice(80)).tensors
+    noisy = DataLoader(data.NoisyItems(*tensors), 8, shuffle=True, num_workers=2)
+    cached = DataLoader(data.CachedItems(*tensors), 8, num_workers=1, persistent_workers=True)
+    cox = {**small, "model": models.make_regressor, "loss": models.cox_loss}
+
+    def in_three_loaders(make_part: Callable[[slice], TensorDataset], **held_out: int) -> Options:
+        return {
+            "data": DataLoader(make_part(slice(160)), 32),
+            "validation": DataLoader(make_part(slice(160, 200)), **held_out),
+            "test": DataLoader(make_part(slice(200, None)), **held_out),
+        }
+
+    return {
+        "loader-workers/tensors": {**small, "data": DataLoader(TensorDataset(*tensors), 8, num_workers=1)},
+        "loader-workers/augmented": {**small, "data": noisy},
+        "loader-workers/persistent": {**small, "data": cached},
+        "test-loader/classes": small | in_three_loaders(data.make_dataset, batch_size=7),
+        "test-loader/own-batch-size": cox | in_three_loaders(data.make_survival_times, batch_size=10),
+        "test-loader/no-batch-size": cox | in_three_loaders(data.make_survival_times),
+    }
+
+
+def list_submissions() -> dict[str, Options]:
+    """Return the runs that are packed for real sites, whose roles differ from those of a simulation."""
+    common = {"data": TABLE, "rounds": 3, "seed": 1}
+    table = {**common, "model": "mlp", "target": "readmitted", "ignore": ["patient", "admitted"]}
+    denoising = {**common, "model": models.make_denoiser, "reader": data.read_noisy_images}
+    return {
+        "submission/table": table,
+        "submission/gossip": {**table, "architecture": "gossip"},
+        "submission/trees": {**table, "model": "trees"},
+        "submission/logistic": {**table, "model": LogisticRegression(), "updates": "secure-sum"},
+        "submission/built": {**common, "model": models.make_image_classifier(), "data": IMAGES, "size": 8},
+        "submission/stream": {**common, "model": models.make_classifier, "reader": data.read_stream},
+        "submission/images-as-targets": {**denoising, "updates": "secure-sum"},
     }
