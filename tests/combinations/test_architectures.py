@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import math
-import os
 from itertools import product
 
 import numpy as np
@@ -17,6 +16,7 @@ from scipy import optimize, stats
 from roleml import federated
 from roleml.core.builders.errors import ConfigError
 from tests.combinations.network import Tied
+from tests.combinations.sample import sample
 
 ARCHITECTURES = {
     "server": "server",
@@ -66,10 +66,6 @@ RUNS = [
 
 def is_refused(run):
     return not WORKS[run[0]] >= set(run[1:]) or any(a & set(run) and b & set(run) for a, b in NEVER)
-
-
-def sample(runs, every):
-    return runs if os.environ.get("ROLEML_ALL_COMBINATIONS") else runs[3::every]
 
 
 def plain():

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os
 from itertools import combinations
 from pathlib import Path
 
@@ -17,12 +16,11 @@ from roleml.experiments.checks.files import check_file
 from roleml.simulation import Experiment, run
 from tests.combinations.choices import OPTIONS, config_of, refusal
 from tests.combinations.pairs import Run, covering, pairs_of
+from tests.combinations.sample import sample
 
 #: The mean loss of the last rounds must fall to this part of that of ten classes without any training.
 LEARNT = 0.7
 UNTRAINED = 2.303
-#: each tenth combination runs in `make test`
-EVERY = 1 if os.environ.get("ROLEML_ALL_COMBINATIONS") else 10
 RUNS = covering(OPTIONS, refusal)
 PAIRS = [
     frozenset((one, other))
@@ -49,7 +47,9 @@ def test_the_check_refuses_pairs_with_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", RUNS[::EVERY], ids=lambda run: "-".join(run.values()).replace(" ", "+"))
+@pytest.mark.parametrize(
+    "options", sample(RUNS, 10), ids=lambda run: "-".join(run.values()).replace(" ", "+")
+)
 def test_a_combination_learns(options: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # with secret noise, the last losses of a run would depend on chance
     monkeypatch.setattr("roleml.library.updates.gaussian._normal", np.random.default_rng(0).standard_normal)
