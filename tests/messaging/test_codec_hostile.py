@@ -17,7 +17,7 @@ import msgpack
 import numpy as np
 import pytest
 import torch
-from hypothesis import example, given
+from hypothesis import example, given, note
 from hypothesis import strategies as st
 
 from roleml.messaging.codec import Body, Codec, register_dataclass, register_named_tuple
@@ -144,7 +144,6 @@ msgpack_values = st.recursive(
 TAGS = [row.tag for row in ROWS] + [64, 65, 66, 67, 68, 80, 81, 82, 127, 0, 99]
 
 
-@pytest.mark.parametrize("code", TAGS)
 @given(parts=st.lists(msgpack_values, max_size=9))
 @example(parts=[])
 @example(parts=[b""])
@@ -153,8 +152,11 @@ TAGS = [row.tag for row in ROWS] + [64, 65, 66, 67, 68, 80, 81, 82, 127, 0, 99]
 @example(parts=["x"])
 @example(parts=[[]] * 9)
 @example(parts=[10**9] * 9)
-def test_each_type_checks_its_parts(code: int, parts: list[Any]) -> None:
-    decode_or_refuse(forged([tag(code), *parts], bytes(16)))
+def test_each_type_checks_its_parts(parts: list[Any]) -> None:
+    """All tags share each example, since drawing it takes much longer than decoding it."""
+    for code in TAGS:
+        note(f"tag {code}")
+        decode_or_refuse(forged([tag(code), *parts], bytes(16)))
 
 
 FORGERIES = {
