@@ -144,7 +144,12 @@ class Study:
         np.testing.assert_array_equal(predictor.predict(self.x), self.whole.predict(self.x))
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param(name, marks=[pytest.mark.each_backend] if "keras" in name else []) for name in KINDS
+    ],
+)
 def study(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Study]:
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("study"))

@@ -37,12 +37,14 @@ def assert_same(first: Any, second: Any, tolerance: float = 1e-5) -> None:
         np.testing.assert_allclose(one, other, atol=tolerance)
 
 
+@pytest.mark.each_backend
 def test_one_client_ends_with_the_weights_of_its_own_fit() -> None:
     model = fit(build(), CLIENTS[1])  # so the optimiser and the dropout have a state
     run = train_in_order(model, CLIENTS[:1], epochs=2, device="cpu")
     assert_same(run.model, fit(model, CLIENTS[0], epochs=6))
 
 
+@pytest.mark.each_backend
 def test_a_missing_device_falls_back_to_the_cpu_with_the_weights_of_its_own_fit(caplog: Any) -> None:
     model = build()
     run = train_in_order(model, CLIENTS[:1], device="xpu:1")
@@ -54,6 +56,7 @@ def averaging() -> Any:
     return build(optimizer=keras.optimizers.Adam(0.05, use_ema=True, ema_momentum=0.9))
 
 
+@pytest.mark.each_backend
 def test_a_moving_average_ends_as_in_its_own_fit_also_after_a_resume() -> None:
     expected = fit(averaging(), CLIENTS[0], epochs=3)
     assert_same(train_in_order(averaging, CLIENTS[:1]).model, expected)
@@ -196,6 +199,7 @@ def dense(outputs: int, activation: str | None = None, **settings: Any) -> Any:
 
 
 @pytest.mark.parametrize("algorithm", ["fedprox", "scaffold"])
+@pytest.mark.each_backend
 def test_an_algorithm_with_hooks_needs_torch_and_warns(algorithm: str, caplog: Any) -> None:
     if keras.backend.backend() != "torch":
         with pytest.raises(ValueError, match="needs torch's hooks"):
@@ -351,6 +355,7 @@ def test_a_schedule_that_counts_steps_is_refused() -> None:
         train_in_order(build, lr=keras.optimizers.schedules.CosineDecay(0.05, 100))
 
 
+@pytest.mark.each_backend
 def test_a_copy_normalises_as_in_its_own_fit() -> None:
     x = 60 + 10 * CLIENTS[0][0]
     scaling = keras.layers.Normalization()
@@ -375,6 +380,7 @@ class Slices(keras.utils.PyDataset):  # type: ignore[misc,name-defined]  # Keras
         return tuple(array[8 * number : 8 * number + 8] for array in self.arrays)
 
 
+@pytest.mark.each_backend
 def test_a_py_dataset_ends_with_the_weights_and_scores_of_its_own_fit() -> None:
     model = build()
     held_out = Slices(*CLIENTS[1])

@@ -1,7 +1,10 @@
 """Lightning, Keras and Flax. Each has its own process, since Keras chooses its backend once, on import.
 
 To work on the checks, name their file: KERAS_BACKEND=jax pytest tests/frameworks/keras_checks.py
-CI runs a sample of them. With ROLEML_ALL_TASKS=1, all checks run, with all options of `samples.py`.
+
+Every check of every file `*_checks.py` runs. JAX takes seconds to compile each model, so it repeats only
+the checks in `keras_checks.py` that have the mark `each_backend`. With ROLEML_ALL_TASKS=1, it repeats that
+whole file and the contract of Keras models, and the checks use all options of `samples.py`.
 """
 
 from __future__ import annotations
@@ -9,7 +12,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -17,35 +22,37 @@ from tests.programs import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.extra, pytest.mark.usefixtures("warm_starts")]
 
-FILES = {"torch": ["keras", "lightning", "released"], "jax": ["keras", "flax"]}
-#: the checks that CI runs on each backend, as pytest's option `-k`
-SAMPLES = {
-    "torch": (
-        "(own_fit and not (OneCycle or WithoutForward)) or averages or without_a_seed or with_noise "
-        "or read_once "
-        "or refused or data_module or fedprox or a_rate_keeps or bytecode or began_as or old_site "
-        "or standardised or one_hot or metric_names or step_options or across_rounds"
-    ),
-    "jax": "own_fit or flax",
-}
+RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
+NAMES = sorted(file.stem.removesuffix("_checks") for file in Path(__file__).parent.glob("*_checks.py"))
+#: Long files are divided among several tests, so that each stays far below the timeout on a busy machine.
+SHARD_COUNTS = {"contract": 2}
+if RUNS_ALL:
+    SHARD_COUNTS |= {"keras": 3, "lightning": 3}
 
 
-def run_checks(backend: str, names: list[str], selection: str, folder: Path) -> None:
-    """Run those tests of the files `NAME_checks.py` that pytest's option `-k` selects."""
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
-    command += ["-k", selection, *(f"tests/frameworks/{name}_checks.py" for name in names)]
-    environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(folder)}
+def shards(backend: str, name: str, count: int, mark: str = "") -> list[Any]:
+    """Return the parameters of `count` tests that together run a file's checks, or those with a `mark`."""
+    return [
+        pytest.param(backend, name, f"{number}/{count}", mark, id=f"{name}-{backend}-{number}")
+        for number in range(1, count + 1)
+    ]
+
+
+def all_shards() -> Iterator[Any]:
+    for name in NAMES:
+        yield from shards("jax" if name == "flax" else "torch", name, SHARD_COUNTS.get(name, 1))
+    if RUNS_ALL:
+        yield from shards("jax", "keras", 12)
+        yield from shards("jax", "contract", 3, "each_backend")
+    else:
+        yield from shards("jax", "keras", 1, "each_backend")
+
+
+@pytest.mark.parametrize(("backend", "name", "shard", "mark"), list(all_shards()))
+def test_the_checks_pass(backend: str, name: str, shard: str, mark: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/tmp"]
+    command += ["-p", "tests.frameworks.shards", f"--shard={shard}", "-m", mark]
+    command.append(f"tests/frameworks/{name}_checks.py")
+    environment = {**os.environ, "KERAS_BACKEND": backend, "KERAS_HOME": str(tmp_path)}
     result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
-
-
-@pytest.mark.parametrize("backend", FILES)
-def test_models_train_as_in_their_framework(backend: str, tmp_path: Path) -> None:
-    selection = "" if os.environ.get("ROLEML_ALL_TASKS") else SAMPLES[backend]
-    run_checks(backend, FILES[backend], selection, tmp_path)
-
-
-def test_every_kind_of_model_keeps_the_contract(tmp_path: Path) -> None:
-    run_checks("torch", ["contract", "road"], "", tmp_path)
-    if os.environ.get("ROLEML_ALL_TASKS"):
-        run_checks("jax", ["contract"], "keras", tmp_path)
