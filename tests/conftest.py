@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from tests.warm.server import GC_THRESHOLDS
+
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
@@ -24,14 +26,14 @@ EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 
 #: A test gets the mark `system` if it needs a broker, has one of these fixtures, or its file has one of these
-#: names at the top level. The processes that a simulation starts by itself do not count.
-SYSTEM_FIXTURES = {"package_of", "warm_python"}
+#: names at the top level. Another test whose subject is a program needs the mark written out.
+SYSTEM_FIXTURES = {"package_of"}
 SYSTEM_NAMES = {"Browser", "Program", "run_program", "subprocess", "type_in"}
 
 # Failed assertions in these modules also show their values.
 pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults", "tests.core")
 
-pytest_plugins = ["tests.broker.fixtures", "tests.durations", "tests.warm.fixtures"]
+pytest_plugins = ["tests.broker.fixtures", "tests.durations", "tests.second_try", "tests.warm.fixtures"]
 
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
@@ -48,6 +50,7 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # At its end, Python would search the objects of torch and of thousands of tests for garbage, for seconds.
 atexit.register(gc.freeze)
+gc.set_threshold(*GC_THRESHOLDS)
 
 # pytest-timeout limits the time of a test. A deadline for single examples would fail on a busy machine.
 settings.register_profile("roleml", deadline=None, print_blob=True)

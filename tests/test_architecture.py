@@ -14,6 +14,8 @@ import pytest
 
 from tests.imports import ROOT, imported_modules, module_name, source_files
 
+pytestmark = pytest.mark.cold_starts
+
 # A module may import from its own layer and from those before it in this list.
 LAYERS = [
     "shared",

@@ -168,7 +168,6 @@ def program_of(page: Path) -> str:
 
 
 @pytest.mark.parametrize("page", WITH_CODE, ids=lambda page: page.name)
-@pytest.mark.usefixtures("warm_starts")
 def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     (tmp_path / "page.py").write_text(program_of(page), encoding="utf-8")
@@ -177,7 +176,6 @@ def test_the_python_of_a_page_runs_from_top_to_bottom(page: Path, tmp_path: Path
 
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=lambda page: page.name)
-@pytest.mark.usefixtures("warm_starts")
 def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Path) -> None:
     prepare(tmp_path, page)
     said = type_in(tmp_path, commands_to_run(page))
@@ -191,7 +189,6 @@ def test_the_commands_of_a_page_run_from_top_to_bottom(page: Path, tmp_path: Pat
     ("architecture", "metric"),
     [("push_sum.PushSum", "val_own_accuracy"), ("distillation.Distillation", "clients.val_accuracy")],
 )
-@pytest.mark.usefixtures("warm_starts")
 def test_the_architectures_with_code_at_the_clients_follow_a_schedule(
     architecture: str, metric: str, tmp_path: Path
 ) -> None:
@@ -472,7 +469,6 @@ def test_a_complete_federated_run_has_fifteen_lines() -> None:
     assert len(lines) <= 15
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_the_guide_to_own_data_trains_on_images_in_a_folder(tmp_path: Path) -> None:
     page, application = DOCS / "train/data-and-clients.md", tmp_path / "my-app"
     create("torch", application)

@@ -74,7 +74,6 @@ def wait_for_offer(folder: Path, number: int) -> None:
 
 @pytest.mark.broker
 @pytest.mark.timeout(400)
-@pytest.mark.usefixtures("warm_starts")
 def test_a_study_follows_the_manual(
     reader: Reader, managed_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,8 @@ from roleml import legacy
 from roleml.legacy import COMPONENTS, MOVED, LegacyComponent
 from tests.programs import run_program
 
+pytestmark = pytest.mark.cold_starts
+
 # Names that documentation, published programs and configurations import -> their current place.
 DOCUMENTED = [
     ("roleml.core.actor.base", "BaseActor", "roleml.core.actor.actor"),

@@ -16,6 +16,8 @@ from roleml.exports import EXPORTS, UNLISTED
 from tests.manual import PARTS
 from tests.released.list_names import public_names, public_packages
 
+pytestmark = pytest.mark.cold_starts
+
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = sorted(

@@ -108,6 +108,7 @@ def copy_repository(folder: Path) -> Path:
 
 
 @pytest.mark.slow
+@pytest.mark.cold_starts
 def test_the_examples_of_the_readme_run_with_only_what_make_demo_installs(tmp_path: Path) -> None:
     """This test installs from the package index, as a newcomer does. test_release.py runs the first call."""
     clone = copy_repository(tmp_path / "clone")
@@ -155,7 +156,6 @@ def on_a_free_port(command: str, server: Server) -> str:
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
 def test_the_commands_of_the_readme_and_the_manual_run_on_a_private_broker(
     tmp_path: Path, data: Path, broker_server: Server
 ) -> None:
@@ -212,7 +212,6 @@ def broker_commands(page: str) -> list[str]:
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
 def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broker_url: str) -> None:
     prepare(tmp_path, DOCS / "write-roles/first-roles.md")
     config = tmp_path / "screening.yaml"
@@ -225,7 +224,6 @@ def test_the_architectures_of_the_manual_run_over_rabbitmq(tmp_path: Path, broke
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
 def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broker_url: str) -> None:
     prepare(tmp_path, DOCS / "deploy/processes.md")
     write_named_blocks(tmp_path, DOCS / "reference/files.md")
@@ -243,7 +241,7 @@ def test_a_conductor_deploys_to_the_machines_of_the_manual(tmp_path: Path, broke
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.one_try("reconnection")
 def test_the_stuck_run_of_the_page_about_the_broker_continues(tmp_path: Path, broker_url: str) -> None:
     shutil.copytree(ROOT / "examples" / "tour", tmp_path / "examples" / "tour")
     roles = tmp_path / "examples" / "tour" / "tour.py"
@@ -280,7 +278,7 @@ def wait_for_offer(site: Path, number: int) -> None:
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.one_try("privacy")
 def test_the_readme_trains_a_signed_model_at_two_sites(
     tmp_path: Path, managed_node: Node, managed_url: str
 ) -> None:
@@ -318,7 +316,6 @@ def test_the_readme_trains_a_signed_model_at_two_sites(
 
 
 @pytest.mark.broker
-@pytest.mark.usefixtures("warm_starts")
 def test_the_tutorial_trains_its_model_at_two_sites(
     tmp_path: Path, managed_node: Node, managed_url: str
 ) -> None:

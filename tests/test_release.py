@@ -11,12 +11,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from roleml.cli.main import parser
 from tests.manual import DOCS, code_blocks
 from tests.released.flags import parsers
+
+pytestmark = pytest.mark.cold_starts
 
 ROOT = Path(__file__).resolve().parent.parent
 

@@ -10,6 +10,6 @@ from tests.tutorial import TUTORIAL, check_tutorial
 
 
 @pytest.mark.skipif(not TUTORIAL.is_dir(), reason="the tutorial does not lie beside this repository")
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_the_code_of_the_tutorial_runs_unchanged(tmp_path: Path) -> None:
     check_tutorial(tmp_path)

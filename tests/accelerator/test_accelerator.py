@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.one_try("code")
+
 HERE = Path(__file__).resolve().parent
 
 

@@ -6,8 +6,12 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from benchmarks import ROOT
 from benchmarks.all import BENCHMARKS
+
+pytestmark = pytest.mark.cold_starts
 
 FOLDER = ROOT / "benchmarks"
 README = (FOLDER / "README.md").read_text(encoding="utf-8")

@@ -19,6 +19,8 @@ from tests.broker.node import Node
 from tests.faults.proxy import Proxy
 from tests.messaging.transport_contract import Peer
 
+pytestmark = pytest.mark.one_try("reconnection")
+
 
 @pytest.fixture
 def line(broker_double: BrokerDouble) -> Iterator[Proxy]:

@@ -13,7 +13,7 @@ from tests.broker.broker import Broker
 from tests.broker.test_recovery import messages_in
 from tests.core.actor.test_cancelling import wait_for_cancellation
 
-pytestmark = pytest.mark.on_double
+pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double]
 
 WORKER = rml.RoleInstanceID("worker", "worker")
 

@@ -18,6 +18,8 @@ from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import wait_until
 from tests.broker.client import channel_to
 
+pytestmark = pytest.mark.one_try("reconnection")
+
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "brokers" / "cluster.sh"
 

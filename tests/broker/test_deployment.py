@@ -9,7 +9,7 @@ import pytest
 from tests.actors import DEADLINE_S, Actors, in_thread
 from tests.library.conductor.test_conductor import Group, workers
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.broker]
 
 
 def test_a_deployment_does_not_wait_for_an_offline_actor_of_the_last_one(

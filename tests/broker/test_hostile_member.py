@@ -28,6 +28,8 @@ from tests.actors import DEADLINE_S, Actors, Gate, in_thread, wait_until
 from tests.broker.members import CONTENT, WHO, WORKERS, Bob, Boss, Member, Worker
 from tests.broker.provisioned import Provisioned
 
+pytestmark = pytest.mark.one_try("privacy")
+
 WORK = "to.bob.worker.task.work"
 NESTED = 5000
 FLOOD = 5000

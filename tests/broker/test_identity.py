@@ -25,6 +25,8 @@ from tests.broker.broker import Broker
 from tests.broker.members import WHO, WORKERS, Bob, Boss, Member, Worker
 from tests.broker.provisioned import Provisioned
 
+pytestmark = pytest.mark.one_try("privacy")
+
 ROOT = Path(__file__).parents[2]
 
 LONE_ACTOR = """

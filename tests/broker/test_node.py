@@ -185,6 +185,7 @@ input()
 
 
 @pytest.mark.parametrize("program", [STARTS_A_NODE, BEGINS_TO_START_ONE])
+@pytest.mark.cold_starts
 def test_a_killed_session_leaves_no_process_and_no_folder(program: str) -> None:
     root = Path(__file__).parents[2]
     with subprocess.Popen(

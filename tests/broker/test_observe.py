@@ -134,6 +134,7 @@ def test_values_are_yaml() -> None:
         values_of(["1a=2"])
 
 
+@pytest.mark.one_try("the order of starting")
 def test_events_are_printed_even_from_roles_that_start_later(
     actors: Actors, broker_url: str, tmp_path: Path
 ) -> None:

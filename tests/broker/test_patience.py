@@ -24,6 +24,8 @@ from tests.broker.node import Node
 from tests.broker.test_recovery import WORKER, Callee, runs, work
 from tests.messaging.transport_contract import Peer
 
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.cold_starts]
+
 FROZEN = rml.RoleInstanceID("frozen", "worker")
 
 

@@ -18,7 +18,7 @@ from tests.broker.test_come_and_go import through
 from tests.faults.proxy import Proxy
 from tests.programs import Program
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.broker]
 
 MODULE = '''
 import os

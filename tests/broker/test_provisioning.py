@@ -177,6 +177,7 @@ def test_existing_users_of_others_are_not_changed(
     application.check()
 
 
+@pytest.mark.one_try("reconnection")
 def test_running_actors_accept_a_changed_password(application: Application, node: Node) -> None:
     application.provision("--apply", f"http://guest:guest@127.0.0.1:{node.management_port}")
     with application.running() as asking:
@@ -191,7 +192,6 @@ def test_running_actors_accept_a_changed_password(application: Application, node
         assert in_thread(asking.call, "echo", "who").result(2 * DEADLINE_S) == "alice/asking"
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_an_application_of_roleml_new_runs_with_a_user_for_each_actor(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -34,7 +34,7 @@ from tests.broker.console import ConsoleError, quoted
 from tests.broker.node import Node
 from tests.messaging.transport_contract import Peer
 
-pytestmark = pytest.mark.on_double
+pytestmark = [pytest.mark.cold_starts, pytest.mark.on_double]
 
 WORKER = rml.RoleInstanceID("worker", "worker")
 

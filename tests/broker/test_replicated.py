@@ -20,7 +20,7 @@ from tests.broker.client import channel_to
 from tests.broker.provisioned import provisioned
 from tests.messaging.transport_contract import Peer, TransportContract, codec
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.broker]
 
 LARGE = bytes(range(256)) * (2 * CHUNK_BYTES // 256)
 

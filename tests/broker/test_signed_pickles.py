@@ -18,7 +18,7 @@ from roleml.messaging.rabbitmq import topology
 from tests.actors import DEADLINE_S, Actors, wait_until
 from tests.broker.client import open_connection
 
-pytestmark = pytest.mark.on_double
+pytestmark = [pytest.mark.one_try("privacy"), pytest.mark.on_double]
 
 WHO = topology.CALL, "to.bob.worker.service.take"
 ran: list[str] = []

@@ -155,6 +155,7 @@ def test_a_device_that_restarted_without_its_roles_is_a_problem(
     assert "start actor" not in text
 
 
+@pytest.mark.cold_starts
 def test_a_frozen_client_is_silent(client: Program, status: Callable[..., Any]) -> None:
     os.kill(client.pid, signal.SIGSTOP)
     try:
@@ -358,6 +359,7 @@ def test_top_shows_rates(
     assert len(rows[0]) == len(rows[1]) - 1
 
 
+@pytest.mark.cold_starts
 def test_top_draws_in_place_on_a_terminal_until_ctrl_c(
     actors: Actors, url: str, management: list[str], tmp_path: Path
 ) -> None:

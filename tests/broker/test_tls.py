@@ -26,6 +26,8 @@ from tests.broker.node import Node
 from tests.broker.ports import ports_of_this_process
 from tests.proxy import TunnelProxy, serving
 
+pytestmark = pytest.mark.one_try("privacy")
+
 ROOT = Path(__file__).parents[2]
 
 

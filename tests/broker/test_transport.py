@@ -27,7 +27,7 @@ from tests.broker.broker import Broker
 from tests.broker.client import channel_to
 from tests.messaging.transport_contract import Inbox, Peer, TransportContract
 
-pytestmark = pytest.mark.on_double
+pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.on_double]
 
 SERVER = rml.RoleInstanceID("server", "echo")
 

@@ -173,6 +173,7 @@ def test_an_actor_that_cannot_start_stops_the_others(folder: Path, broker_url: s
     assert "roleml batch: stopping the other actors" in text
 
 
+@pytest.mark.cold_starts
 def test_actors_end_when_the_process_that_started_them_ends(folder: Path, broker_url: str) -> None:
     actors = write_actors(folder, a="Patient", b="Patient")
     with Program(folder, "roleml", "batch", actors, "--broker", broker_url) as program:
@@ -328,6 +329,7 @@ class Leaving(rml.Role, rml.Runnable):
 """
 
 
+@pytest.mark.cold_starts
 def test_a_process_runs_its_exit_functions_but_does_not_finalize_the_interpreter(tmp_path: Path) -> None:
     (tmp_path / "leaving.py").write_text(LEAVING, encoding="utf-8")
     (tmp_path / "one.yaml").write_text("name: one\nroles: {leaving: {class: leaving.Leaving}}\n")
@@ -350,6 +352,7 @@ processes.follow_parent(control)
 """
 
 
+@pytest.mark.cold_starts
 def test_a_process_ends_after_its_parent_even_if_its_actor_cannot_stop(tmp_path: Path) -> None:
     (tmp_path / "orphan.py").write_text(ORPHAN, encoding="utf-8")
     code, said = run_program(tmp_path, "orphan")

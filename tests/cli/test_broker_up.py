@@ -19,7 +19,7 @@ from tests.actors import wait_until
 from tests.broker.client import channel_to
 from tests.programs import run_program
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.cold_starts, pytest.mark.broker]
 
 STOP_DEADLINE_S = 60.0
 

@@ -156,7 +156,6 @@ def started_demo(output: Path, *arguments: str) -> Iterator[subprocess.Popen[str
             process.kill()  # so that a failed test leaves no process
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_the_output_to_a_pipe_is_plain_text_with_the_path_of_the_plot(tmp_path: Path) -> None:
     with started_demo(tmp_path, "--rounds", "2") as process:
         out, err = process.communicate(timeout=200)
@@ -180,7 +179,6 @@ def test_a_run_continues_without_errors_after_its_output_was_closed(tmp_path: Pa
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.usefixtures("warm_starts")
 def test_an_interrupted_run_stops_cleanly_and_keeps_its_results(tmp_path: Path, number: int) -> None:
     with started_demo(tmp_path, "--rounds", "100000") as process:
         assert process.stderr is not None

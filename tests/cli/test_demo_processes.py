@@ -72,7 +72,6 @@ def test_the_same_seed_gives_the_same_weights_over_a_broker(
     assert broker_url not in (folder / "config.yaml").read_text()
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_the_written_configuration_can_be_run_as_a_batch(
     embedded: Path, tmp_path: Path, broker_url: str
 ) -> None:
@@ -85,7 +84,6 @@ def test_the_written_configuration_can_be_run_as_a_batch(
     assert results(embedded) == before
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_an_interrupted_run_keeps_the_results_of_its_processes(tmp_path: Path, broker_url: str) -> None:
     arguments = ("--rounds", "100000", "--clients", "2", "--output", "runs", "--broker", broker_url)
     with Program(tmp_path, "roleml", "demo", *arguments, "--processes") as program:
@@ -105,7 +103,6 @@ def test_processes_without_a_broker_are_refused(tmp_path: Path, capsys: pytest.C
 
 
 @pytest.mark.parametrize("how", [(), ("--processes",)])
-@pytest.mark.usefixtures("warm_starts")
 def test_an_unreachable_broker_is_exit_code_3(tmp_path: Path, how: tuple[str, ...]) -> None:
     code, text = run_program(
         tmp_path, "roleml", "demo", "--broker", "amqp://127.0.0.1:9", "--clients", "2", *how

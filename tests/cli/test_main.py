@@ -15,6 +15,8 @@ from roleml.cli.main import main, parser
 from roleml.library.data.digits import DigitsDataset
 from tests.released.flags import parsers
 
+pytestmark = pytest.mark.cold_starts
+
 CONFIG = str(Path(__file__).resolve().parents[2] / "examples" / "fedavg" / "config.yaml")
 
 

@@ -26,7 +26,6 @@ LAST_LINES = {
 
 
 @pytest.mark.parametrize("kind", sorted(KINDS))
-@pytest.mark.usefixtures("warm_starts")
 def test_a_new_application_is_complete_and_passes_its_test(
     kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -46,7 +45,6 @@ def test_a_new_application_is_complete_and_passes_its_test(
 
 
 @pytest.mark.parametrize("kind", sorted(LAST_LINES))
-@pytest.mark.usefixtures("warm_starts")
 def test_a_new_application_runs_with_one_command(kind: str, tmp_path: Path) -> None:
     assert main(["new", kind, str(tmp_path / "my-app")]) == 0
     code, said = run_program(tmp_path / "my-app", "roleml", "simulate", "config.yaml")
@@ -117,7 +115,6 @@ def test_templates_and_pages_are_part_of_the_package(tmp_path: Path) -> None:
 
 @pytest.mark.extra
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
 def test_the_test_of_an_application_finds_its_own_images(tmp_path: Path) -> None:
     from tests.manual import write_photos  # needs Pillow
 

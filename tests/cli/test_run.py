@@ -308,6 +308,7 @@ def test_a_file_is_created_when_the_actor_is_ready(folder: Path) -> None:
     assert not ready.exists()
 
 
+@pytest.mark.one_try("reconnection")
 def test_the_ready_file_exists_only_while_the_actor_is_connected(
     folder: Path, broker_double: BrokerDouble
 ) -> None:

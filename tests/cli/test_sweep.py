@@ -237,6 +237,7 @@ cd /
 
 
 @pytest.mark.timeout(240)
+@pytest.mark.cold_starts
 def test_an_interrupted_sweep_cancels_the_jobs_of_its_launcher_and_continues_later(folder: Path) -> None:
     Path("launch.sh").write_text(LAUNCHER)
     Path("hold").touch()

@@ -115,6 +115,7 @@ def test_a_sweep_finds_a_lost_update_and_its_command_stops_at_a_breakpoint(capsy
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.cold_starts
 def test_a_stopped_search_leaves_no_process(tmp_path):
     save_yaml(Path("app.yaml"), {"profiles": [actor("a", "Spinner", {})]})
     with Program(tmp_path, "roleml", "sweep", "app.yaml", "--clock=virtual", "--seeds=3", "-j1") as program:

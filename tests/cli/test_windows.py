@@ -14,6 +14,8 @@ from roleml.shared import posix
 from roleml.shared.children import Children
 from roleml.shared.usage import CommandError
 
+pytestmark = pytest.mark.cold_starts
+
 
 @pytest.fixture(autouse=True)
 def windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -97,7 +97,6 @@ def running(stack: Stack) -> Iterator[dict[str, Program]]:
         yield started
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_a_killed_client(
     node: Node, tmp_path: Path
 ) -> None:
@@ -123,7 +122,6 @@ def test_a_run_begins_again_after_a_restart_of_the_server_and_continues_without_
     assert (tmp_path / "results/model.npz").is_file()
 
 
-@pytest.mark.usefixtures("warm_starts")
 def test_all_processes_can_be_terminated_at_the_same_time(node: Node, tmp_path: Path) -> None:
     with running(Stack(tmp_path, node)) as programs:
         for program in programs.values():

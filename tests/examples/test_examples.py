@@ -78,7 +78,7 @@ def test_every_example_runs(example: Example) -> None:
     assert outcome.bytes_sent > 10_000
 
 
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_the_table_has_all_runs(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     def run_shortly(example: Example, *options: str) -> dict[str, Any]:
         return run_example(example, "-c", example.short, *options)

@@ -16,7 +16,7 @@ from tests.actors import DEADLINE_S
 from tests.library.architectures.absent import contributors, experiment_with, kind, rounds_of, simulate
 from tests.programs import Program
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.broker]
 
 ARCHITECTURES = [kind("hierarchy", aggregators=1), "server", "gossip"]
 IN_SECOND_TRAINING = "tests.faults.resumable:Model.train:2:before"

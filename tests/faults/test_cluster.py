@@ -13,6 +13,8 @@ from tests.broker.cluster import cluster, running_nodes
 from tests.broker.node import Node
 from tests.faults.soaking import Mischief, SoakWorld
 
+pytestmark = pytest.mark.one_try("reconnection")
+
 
 def kill_each_in_turn(world: SoakWorld) -> float:
     """Kill one node after the other. New calls must be answered before the dead node is back."""

@@ -22,7 +22,7 @@ from tests.faults.world import LONG, World, keep
 
 CHOSEN = [(fault, run) for fault in FAULTS for run in range(fault.runs if LONG else 1) if fault.short or LONG]
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.cold_starts, pytest.mark.broker]
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from tests.actors import DEADLINE_S, in_thread, wait_until
 from tests.broker.node import Node
 from tests.faults.world import LONG, Worker, World
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.cold_starts, pytest.mark.broker]
 
 #: 16 MB of weights, which travel in chunks
 SIZE = 2_000_000

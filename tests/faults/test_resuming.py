@@ -27,7 +27,7 @@ from tests.broker.fixtures import fresh_vhost
 from tests.faults.resumable import give_small_model
 from tests.programs import Program
 
-pytestmark = pytest.mark.broker
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.broker]
 
 #: how each process is ended, and at which point
 Ends = dict[str, tuple[str, str]]

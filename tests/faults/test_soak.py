@@ -19,6 +19,8 @@ from tests.faults.measures import Tolerance, growth, process, tables, window
 from tests.faults.soak import Plan, Report
 from tests.faults.soaking import CLOSED, ROUNDS, VISIT
 
+pytestmark = [pytest.mark.one_try("reconnection"), pytest.mark.cold_starts]
+
 SHORT = [each for each in ROUNDS if each.strike in (VISIT, CLOSED)]
 
 

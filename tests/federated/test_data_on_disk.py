@@ -28,7 +28,10 @@ from roleml.library.data.reader_choice import open_source
 from roleml.library.floors import FLOORS, LOADER_WORKERS
 from roleml.shared.named import as_named
 
-pytestmark = pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork")
+pytestmark = [
+    pytest.mark.one_try("code"),
+    pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork"),
+]
 
 
 @pytest.fixture(autouse=True)
@@ -190,6 +193,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.cold_starts
 def test_a_script_without_a_main_guard_spawns_nothing_and_no_worker_outlives_a_kill(tmp_path):
     (tmp_path / "script.py").write_text(SCRIPT)
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)

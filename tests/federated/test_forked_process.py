@@ -6,6 +6,8 @@ import pytest
 
 from tests.programs import run_program
 
+pytestmark = pytest.mark.cold_starts
+
 PROGRAM = """
 import multiprocessing, torch
 from roleml import federated

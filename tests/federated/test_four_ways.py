@@ -24,6 +24,8 @@ from roleml.simulation.groups import lending
 from tests.federated.varied_modules import CLASSES, EXAMPLES, FEATURES, WORDS, Example
 from tests.programs import ROOT
 
+pytestmark = pytest.mark.one_try("code")
+
 CLIENTS, ROUNDS, EPOCHS, BATCH, LR, SAMPLES = 3, 2, 2, 8, 0.1, 66
 
 

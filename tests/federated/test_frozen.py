@@ -110,8 +110,8 @@ def test_weights_that_fit_changes_are_merged_as_if_they_had_never_been_frozen(fi
     assert late.result.get("baselines") == plain.result.get("baselines")
 
 
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize("options", [{"workers": 2}, {"architecture": "async", "clock": "virtual"}])
+@pytest.mark.system
 def test_other_processes_merge_unfrozen_weights(options: Any) -> None:
     late = train(small_net(frozen_body=True), fit=unfreeze_only_meanwhile, lr=0.3, **options)
     plain = train(small_net(frozen_body=False), fit=unfreeze_only_meanwhile, lr=0.3, **options)

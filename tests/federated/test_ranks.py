@@ -21,7 +21,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.extra,
     pytest.mark.timeout(600),
-    pytest.mark.usefixtures("warm_starts"),
 ]
 
 BEGINNING = """
@@ -109,12 +108,14 @@ def assert_equal_with_half_batches(run: Any, files: list[str] = FILES) -> None:
             np.testing.assert_allclose(saved[name], single[name], atol=1e-6)
 
 
+@pytest.mark.system
 def test_two_ranks_of_torchrun_give_the_weights_of_one_process() -> None:
     run = federated.train(script="train.py", data=FILES, launcher=torchrun(), **OPTIONS)
     assert_equal_with_half_batches(run)
     assert not living_ranks()
 
 
+@pytest.mark.system
 def test_two_ranks_of_lightning_give_the_weights_of_one_process() -> None:
     Path("train.py").write_text(BEGINNING + LIGHTNING)
     assert_equal_with_half_batches(federated.train(script="train.py", data=FILES[:1], **OPTIONS), FILES[:1])

@@ -128,7 +128,7 @@ def test_the_data_of_the_run_replace_those_of_the_script_with_their_division() -
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_an_estimator_begins_with_zeros_and_learns_from_its_share() -> None:
     first, *_, last = train(SKLEARN, rounds=3).metrics
     assert first["clients.accuracy"] < 0.15 < 0.9 < last["clients.accuracy"]
@@ -138,7 +138,7 @@ def test_an_estimator_begins_with_zeros_and_learns_from_its_share() -> None:
 @pytest.mark.slow
 @pytest.mark.extra
 @pytest.mark.timeout(300)
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_scripts_of_torch_and_lightning_give_the_weights_of_the_usual_trainers() -> None:
     options = {"model": "torch.nn.Linear", "data": "digits", "clients": 2, "rounds": 2, "shuffle": False}
     own, usual = train(TORCH, **options), federated.train(**options, lr=0.5)

@@ -138,7 +138,7 @@ def test_without_a_test_part_no_client_is_asked_for_it(caplog: Any) -> None:
 
 
 @pytest.mark.parametrize("workers", [1, pytest.param(2, marks=[pytest.mark.slow, pytest.mark.extra])])
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_an_algorithm_of_ones_own_runs_at_the_clients(workers: int) -> None:
     class Mine(federated.Algorithm):
         def train(self, local: Any, state: Any) -> Any:
@@ -261,7 +261,7 @@ def test_settings_change_the_short_form_first() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_a_sweep_varies_options_of_the_short_form() -> None:
     load(SHORT)
     assert main(["sweep", "short.yaml", "--set", "clients=2,4", "-o", "sweep"]) == 0

@@ -38,7 +38,6 @@ def weights(trained):
     return [each.tobytes() for each in trained.model.get_params().values()]
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_round_takes_as_long_as_its_slowest_client_and_has_the_usual_weights(capsys):
     trained = train(rounds=3)
     assert round_hours(trained) == pytest.approx([1, 2, 3], abs=1e-6)
@@ -46,7 +45,6 @@ def test_a_round_takes_as_long_as_its_slowest_client_and_has_the_usual_weights(c
     assert weights(trained) == weights(train(rounds=3, devices=None, clock=None))
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_resumed_run_continues_at_its_simulated_time():
     devices = {**DEVICES, "client2": {"seconds_per_sample": 9, "online": [[0, 7200.5], [36_000, None]]}}
     train(rounds=2, checkpoint="saved", devices=devices)
@@ -55,6 +53,7 @@ def test_a_resumed_run_continues_at_its_simulated_time():
     assert weights(resumed) == weights(train(rounds=4, devices=None, clock=None))
 
 
+@pytest.mark.cold_starts
 def test_the_noise_for_privacy_repeats_only_on_request():
     def noisy(**options):
         return weights(train(rounds=1, epsilon=8, quiet=True, **options))
@@ -63,7 +62,6 @@ def test_the_noise_for_privacy_repeats_only_on_request():
     assert noisy(seeded_noise=True) == noisy(seeded_noise=True)
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize("seeded_noise", [False, True])
 def test_a_resumed_run_does_not_repeat_its_earlier_noise(seeded_noise):
     """The noise is so much larger than the clipped updates that it is nearly all of a round's change."""
@@ -79,7 +77,6 @@ def test_a_resumed_run_does_not_repeat_its_earlier_noise(seeded_noise):
     assert np.corrcoef(changes) == pytest.approx(np.eye(3), abs=0.25)
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_seeded_noise_leaves_no_guarantee_for_its_model_or_a_later_one():
     seeded = train(rounds=1, epsilon=8, seeded_noise=True, output="seeded", quiet=True)
     later = train(rounds=1, epsilon=1, start_from=seeded, clock=None, devices=None, quiet=True)
@@ -88,7 +85,6 @@ def test_seeded_noise_leaves_no_guarantee_for_its_model_or_a_later_one():
         assert "no guarantee, since the noise of the run seeded followed its seed" in str(each)
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_slow_devices_on_the_real_clock_suggest_the_virtual_one(capsys):
     train(rounds=1, clock=None, devices={"latency_ms": 1})
     assert "--clock virtual skips them" in capsys.readouterr().out

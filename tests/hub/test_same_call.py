@@ -59,7 +59,7 @@ def write_visits(file: Path, seed: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
+def world(broker_node: Broker, tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
     folder = tmp_path_factory.mktemp("sites")
     with vhost_on(broker_node) as vhost, world_on(broker_node, vhost, folder, SITES) as world:
         for name in SITES:
@@ -71,10 +71,7 @@ def world(broker_node: Broker, warm_python: str, tmp_path_factory: pytest.TempPa
                 data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"},
                 loader_workers=1 + SITES.index(name),
             )
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("OMP_NUM_THREADS", "1")
-            patch.setattr(sys, "executable", warm_python)
-            world.start_all("hub", *SITES)
+        world.start_all("hub", *SITES)
         yield world
 
 
@@ -204,7 +201,6 @@ FRAMEWORKS = [("keras_models", "build"), ("lightning_models", "Classifier")]
 
 
 @pytest.mark.parametrize(("module", "factory"), FRAMEWORKS if RUNS_ALL else FRAMEWORKS[:1])
-@pytest.mark.usefixtures("warm_starts")
 def test_a_model_of_another_framework_predicts_the_same_after_sites(
     world: World, module: str, factory: str, tmp_path: Path
 ) -> None:

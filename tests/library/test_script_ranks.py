@@ -27,6 +27,8 @@ from roleml.shared.children import is_running
 from roleml.shared.launchers import SITE_LAUNCHER
 from tests.actors import Actors
 
+pytestmark = pytest.mark.cold_starts
+
 #: Like torchrun, it gives each rank its own session. Unlike torchrun, it never ends one.
 LAUNCHER = """
 import os, subprocess, sys

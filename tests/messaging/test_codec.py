@@ -24,6 +24,8 @@ from roleml.core.context import Relationships, RoleInstanceID
 from roleml.messaging.codec import Body, Codec, register_dataclass, register_named_tuple
 from roleml.messaging.exceptions import DecodeError, EncodeError
 
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.cold_starts]
+
 codec = Codec()
 
 

@@ -18,6 +18,8 @@ from hypothesis.extra import numpy as hnp
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
 
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.cold_starts]
+
 codec = Codec()
 
 

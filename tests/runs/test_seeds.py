@@ -78,6 +78,7 @@ def test_dropout_and_shuffling_follow_the_seed_also_after_a_resume(dropout: str)
 @pytest.mark.extra
 @pytest.mark.slow
 @pytest.mark.broker
+@pytest.mark.cold_starts
 def test_processes_and_workers_give_the_weights_of_one_process(
     dropout: str, broker_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -52,7 +52,7 @@ def test_mlflow_gets_settings_metrics_model_and_state(project: Path) -> None:
 
 @pytest.mark.extra
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_tensorboard_and_wandb_get_the_runs_of_a_sweep() -> None:
     assert main(["sweep", "digits.yaml", "--track=wandb", "--track=tensorboard"]) == 0
     (own,) = runs_in()

@@ -15,6 +15,8 @@ import pytest
 
 from roleml.shared.children import Children, signal_name
 
+pytestmark = pytest.mark.cold_starts
+
 
 @pytest.fixture
 def children() -> Iterator[Children]:

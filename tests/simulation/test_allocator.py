@@ -4,6 +4,10 @@ import platform
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.cold_starts
+
 STEPS = """
 import resource, sys, threading
 from roleml.shared.allocator import reuse_freed_memory

@@ -238,12 +238,12 @@ def files_of(folder: Path, element: str, **section):
     return {file.name: file.read_text() for file in folder.iterdir()}
 
 
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize(
     ("element", "section"),
     [("model", {}), ("dataset", {}), ("model", {"workers": 2}), ("model", {"idle_models_mb": 0})],
     ids=str,
 )
+@pytest.mark.system
 def test_each_client_that_has_trained_writes_its_file(element, section, tmp_path):
     files = files_of(tmp_path / "usual", element, **section)
     assert files == files_of(tmp_path / "separate", element, separate_actors=True)

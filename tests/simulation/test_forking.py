@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="workers are forked only on Linux")
+pytestmark = [
+    pytest.mark.cold_starts,
+    pytest.mark.skipif(sys.platform != "linux", reason="workers are forked only on Linux"),
+]
 
 
 def output_of(program: str, folder: Path) -> list[str]:

@@ -187,7 +187,6 @@ def test_trainers_of_ones_own_outlast_lost_workers_with_their_checkpoints(
     assert run(saving.changed(settings=longer)).result == run(undisturbed.changed(settings=longer)).result
 
 
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("trainer", "death"),

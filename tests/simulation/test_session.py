@@ -495,7 +495,6 @@ NO_DEVICE = "models with the device 'xpu' are trained on the CPU, as torch finds
 
 @pytest.mark.extra
 @pytest.mark.parametrize("workers", [1, 2])
-@pytest.mark.usefixtures("warm_starts")
 def test_the_result_has_each_warning_once(
     folder: Path, workers: int, capfd: pytest.CaptureFixture[str]
 ) -> None:

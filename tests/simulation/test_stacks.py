@@ -113,7 +113,7 @@ def test_answers_skip_the_model_only_if_it_would_return_the_same(
     assert (bool(stand_ins), alone) == (skips_models, [])
 
 
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_each_worker_stacks_its_clients(alone: list[None]) -> None:
     assert not compare(alone, {"workers": 2}, model={"momentum": 0.9}).warnings
 

@@ -9,6 +9,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.library.recorder.entries import RECORD
 from roleml.simulation import DeadlockError, Experiment, run
 from tests.faults.resumable import Numbers
+from tests.warm.fixtures import start_programs_with
 
 TURNS = "tests.simulation.virtual_turns"
 ROUNDS, DAY_S = 4, 86_400
@@ -66,32 +67,31 @@ def complete_rounds(outcome):
 
 
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(ARCHITECTURES)))
-def test_with_checkpoints_any_actor_may_crash_and_the_seed_repeats_the_run(train, seed, name, request):
+@pytest.mark.cold_starts
+def test_with_checkpoints_any_actor_may_crash_and_the_seed_repeats_the_run(train, seed, name, warm_python):
     devices = unreliable({**OUTAGES, "running": [[0, 15], [18, 50], [50.2, None]]})
     first = train(name, devices, seed=seed, checkpoints=True)
     assert complete_rounds(first) == {1, 2, 3, 4}
+
+    start_programs_with(warm_python)  # only now, so that the runs come from different starts of Python
     if name not in NEVER_WAIT:
         assert weights(first) == weights(train(name, seed=seed))
 
-    request.getfixturevalue("warm_clock")  # only now, so that the runs come from different starts of Python
     watched = train(name, devices, seed=seed, checkpoints=True, on_progress=lambda _: None)
     assert weights(watched) == weights(first)
     assert (watched.run.folder / RECORD).read_bytes() == (first.run.folder / RECORD).read_bytes()
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(ARCHITECTURES, 10)))
 def test_without_checkpoints_the_rounds_outlast_crashes_below_the_server(train, seed, name):
     assert complete_rounds(train(name, unreliable(OUTAGES), seed=seed)) == {1, 2, 3, 4}
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_peer_averages_once_if_a_restarted_observer_asks_while_it_waits_for_its_neighbours(train):
     devices = {"client.*": {"seconds": {"get-offer": 20}}, "observer": {"running": [[0, 5], [8, None]]}}
     assert weights(train("gossip", devices, checkpoints=True)) == weights(train("gossip"))
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_peer_that_restarts_between_meeting_its_two_neighbours_still_averages(train):
     # client1 gets the model of client2 after 100 s, restarts, and gets that of client4 after 2000 s
     devices = {
@@ -105,13 +105,11 @@ def test_a_peer_that_restarts_between_meeting_its_two_neighbours_still_averages(
     assert weights(outcome) == weights(train("gossip"))
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_an_observer_that_crashes_after_the_last_round_still_writes_the_own_models(train):
     devices = {"observer": {"seconds": {"run": 100}, "running": [[0, 50], [60, None]]}}
     assert weights(train("local", devices, checkpoints=True)) == weights(train("local"))
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize(
     ("running", "checkpoints"),
     [([[0, 15], [18, None]], False), ([[0, 15], [18, 20]], True)],
@@ -123,7 +121,6 @@ def test_a_crash_ends_the_run_if_the_server_cannot_continue(train, running, chec
         train("server", devices, checkpoints=checkpoints)
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize(
     ("name", "away", "checkpoints"),
     [
@@ -143,14 +140,12 @@ def test_a_day_of_waiting_for_crashed_devices_takes_few_turns(train, name, away,
     assert 0 < max(row.get("turns", 0) for row in outcome.metrics) < 3000
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_round_that_waits_for_a_client_that_never_returns_is_a_deadlock(train):
     devices = {"client1": {"seconds": {"train2": 10}, "running": [[0, 15]]}}
     with pytest.raises(DeadlockError, match=r"(?s)all handlers wait.*client1 stays crashed for ever"):
         train("server", devices, checkpoints=True)
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_day_of_waiting_for_a_peer_takes_few_turns(tmp_path):
     profiles = [
         {

@@ -30,6 +30,8 @@ from roleml.simulation import (
 )
 from tests.imports import ROOT
 
+pytestmark = pytest.mark.one_try("code")
+
 ROLES = "tests.simulation.virtual_roles"
 DAY_S = 86_400
 
@@ -52,6 +54,7 @@ def metrics(does, scripts=1, **section):
     return run(experiment(does, scripts, **section)).metrics
 
 
+@pytest.mark.cold_starts
 def test_each_kind_of_wait_takes_its_simulated_time():
     outcome = run(experiment("waits"))
     (row,) = outcome.metrics
@@ -60,7 +63,6 @@ def test_each_kind_of_wait_takes_its_simulated_time():
     assert "7.0 d simulated in " in outcome.summary()
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_times_are_those_of_a_calculation_by_hand():
     """A megabyte at 8 Mbit/s, the work, and two latencies. The outage holds up the second transfer."""
     store = {"down_mbps": 8, "latency_ms": 250, "seconds": {"work": 100}, "online": [[0, 102], [3702, None]]}
@@ -75,24 +77,22 @@ def test_times_are_those_of_a_calculation_by_hand():
     )
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_crash_follows_the_clock():
     rows = metrics("polls_the_store", devices={"store": {"running": [[0, 35], [65, None]]}})
     assert [row["now"] for row in rows] == pytest.approx(list(range(10, 101, 10)))
     assert [row["value"] for row in rows] == [0, 1, 2, -1, -1, -1, 0, 1, 2, 3]
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_an_idle_day_takes_one_turn():
     devices = {".*": {"latency_ms": 5, "mean_on_s": 3600, "mean_off_s": 600}}
     assert [row["turns"] for row in metrics("idles", devices=devices)] == [1]
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_subscriber_gets_heartbeats():
     assert [row["beats"] for row in metrics("hears_heartbeats")] == [10]
 
 
+@pytest.mark.cold_starts
 def test_the_seed_decides_the_order_the_ids_and_the_draws(tmp_path):
     first = run(experiment("notes", 4, seed=1)).metrics
     watched = run(experiment("notes", 4, seed=1), record=tmp_path, on_progress=lambda _: None).metrics
@@ -102,6 +102,7 @@ def test_the_seed_decides_the_order_the_ids_and_the_draws(tmp_path):
         assert [row[key] for row in first] != [row[key] for row in other]
 
 
+@pytest.mark.cold_starts
 def test_seeded_blocks_wait_side_by_side_and_keep_their_draws():
     outcome = run(experiment("draws_between_waits", 3))
     assert (outcome.seconds, len(outcome.metrics), outcome.warnings) == (21, 3, [])
@@ -110,6 +111,7 @@ def test_seeded_blocks_wait_side_by_side_and_keep_their_draws():
         assert row["draws"] == [alone.random() for _ in range(3)]
 
 
+@pytest.mark.cold_starts
 def test_secrets_follow_the_seed_only_on_request(capsys):
     secret = [metrics("draws_secrets")[0]["secret"].split() for _ in range(2)]
     assert not set(secret[0]) & set(secret[1])
@@ -119,6 +121,7 @@ def test_secrets_follow_the_seed_only_on_request(capsys):
     assert "the model has no privacy" in capsys.readouterr().err
 
 
+@pytest.mark.cold_starts
 def test_seeded_secrets_do_not_depend_on_the_surveys_of_a_record(tmp_path):
     quick, slow = (
         run(experiment(does, seeded_noise=True), record=tmp_path / does).metrics[0]
@@ -127,22 +130,20 @@ def test_seeded_secrets_do_not_depend_on_the_surveys_of_a_record(tmp_path):
     assert slow["secret"] == quick["secret"]
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_pool_of_threads_and_a_pipe_follow_the_clock():
     (row,) = metrics("uses_a_pool_of_threads")
     assert (row["polls"], row["now"]) == ([False, False, True], 4 * DAY_S)
 
 
+@pytest.mark.cold_starts
 def test_a_lock_has_the_type_that_made_it():
     assert metrics("checks_the_type_of_a_lock")[0]["is_lock"]
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_code_may_divide_by_the_duration_of_a_computation():
     assert all(rate > 0 for rate in metrics("measures_a_rate")[0]["rates"])
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_deadlock_names_who_waits_for_whom(capsys):
     with pytest.raises(DeadlockError) as raised:
         metrics("holds_a_lock_during_a_call")
@@ -155,19 +156,16 @@ def test_a_deadlock_names_who_waits_for_whom(capsys):
     assert capsys.readouterr() == ("", "")
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_wait_for_a_device_that_never_returns_is_a_deadlock():
     with pytest.raises(DeadlockError, match=r"(?s)waits for store/store.work.*store stays offline for ever"):
         metrics("transfers", devices={"store": {"online": [[0, 5]], "seconds": {"work": 10}}})
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_poll_does_not_hide_a_deadlock():
     with pytest.raises(DeadlockError, match=r"(?s)no handler has finished.*# the line of the poll"):
         metrics("polls_for_ever")
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_a_poll_near_the_end_of_a_long_sleep_is_no_deadlock():
     assert run(experiment("polls_during_a_long_sleep")).seconds == pytest.approx(210_000, abs=1)
 
@@ -186,14 +184,12 @@ def test_a_loop_that_never_waits_ends_the_run(does, section, text):
         metrics(does, **section)
 
 
-@pytest.mark.usefixtures("warm_clock")
 def test_calls_without_a_cost_do_not_stop_the_clock():
     outcome = run(experiment("calls_for_a_second"))
     assert outcome.seconds == pytest.approx(0.1, abs=0.01)
     assert any("give the devices a cost" in text for text in outcome.warnings)
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.parametrize("does", ["opens_a_socket", "runs_a_program", "starts_a_process", "uses_asyncio"])
 def test_sockets_and_processes_are_refused(does):
     with pytest.raises(RunEndedError, match="a run with the virtual clock cannot"):
@@ -217,6 +213,7 @@ def test_a_wait_in_backward_is_refused():
         metrics("waits_in_backward")
 
 
+@pytest.mark.cold_starts
 def test_a_process_that_is_blocked_in_compiled_code_does_not_survive_sigterm():
     with pytest.raises(WorkerEndedError, match="exit code 143"):
         metrics("blocks_after_sigterm")
@@ -251,6 +248,7 @@ def test_the_end_of_the_process_is_an_error():
 @pytest.mark.parametrize(
     ("number", "code", "scripts"), [(signal.SIGINT, 130, 1), (signal.SIGKILL, -signal.SIGKILL, 2)]
 )
+@pytest.mark.cold_starts
 def test_a_run_that_never_waits_ends_with_its_caller(tmp_path, number, code, scripts):
     (tmp_path / "app.yaml").write_text(yaml.safe_dump(config("spins_later", scripts)))
     command = [sys.executable, "-m", "roleml", "simulate", "app.yaml", "-q"]
@@ -352,6 +350,7 @@ exec(compile({CELL!r}, "/cells/1.py", "exec"))
     assert "1.py, line 27, in hang\n      threading.Event().wait()" in printed
 
 
+@pytest.mark.cold_starts
 def test_names_that_a_script_has_imported_are_replaced_too(tmp_path):
     script = """
 import threading

@@ -1,90 +1,138 @@
-"""The fixture `warm_starts`: programs start without the seconds of importing torch and scikit-learn.
+"""A pytest plugin for warm starts: programs start without the seconds of importing torch and RoleML.
 
-It replaces `sys.executable`. Programs that start with it, and their children, are forked from a server that
-has imported these packages. Each is a process with its own folder, environment, streams and signals, and
-imports RoleML itself. But its id is not that of the process that was started, it has no controlling terminal,
-and all programs hash texts alike. So tests of start-up, imports, memory, process ids and seeds do not use it.
+It replaces `sys.executable` for each test and its fixtures. Programs that start with it, and their children,
+are forked from a server that has done the imports. Each is a process with its own folder, environment,
+streams and signals. A program with another version of RoleML in its `PYTHONPATH` imports that one itself.
 
-The fixture `warm_clock` forks the runs on the virtual clock, with RoleML already imported. These runs share
-the addresses of their objects, so tests that a seed repeats a run do not use it.
+A warm start differs from a cold one, so the following tests need the mark `cold_starts`:
+
+- Tests of imports, start-up and memory, since a program begins with all modules of its server.
+- Tests that use process ids, SIGSTOP, process groups or a terminal. The process that a test starts is only a
+  stand-in, which passes the usual signals on to the program.
+- Tests that a seed repeats a run, since all programs hash texts alike, and share the addresses of objects.
 """
 
 from __future__ import annotations
 
 import contextlib
-import multiprocessing.spawn
+import multiprocessing
 import os
 import shlex
 import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from functools import cached_property
 from pathlib import Path
 
 import pytest
 
 from tests.programs import ROOT
-from tests.warm.stand_in import VIRTUAL_CLOCK
+from tests.warm import stand_in
 
 HERE = Path(__file__).parent
+#: This program waits for the first connection, and then becomes the server. So an unused one costs nothing.
+ON_DEMAND = """
+import os, select, sys
+if sys.stdin not in select.select([sys.stdin, int(sys.argv[-1])], [], [])[0]:
+    os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
+"""
+#: the arguments of Python for each server, and its environment variables
+SERVERS = {
+    stand_in.WITH_ROLEML: ([HERE / "server.py", ROOT], {}),
+    stand_in.WITHOUT_ROLEML: ([HERE / "server.py", ""], {}),
+    stand_in.WITH_VIRTUAL_CLOCK: (
+        ["-S", stand_in.CLOCK_START, "tests.warm.clock_server", "serve"],
+        {"PYTHONPATH": str(ROOT), "PYTHONHASHSEED": "0"},
+    ),
+}
 
 
-@contextlib.contextmanager
-def fork_server(*arguments: str | Path, **variables: str) -> Iterator[str]:
-    """Run a server with these arguments of Python, and yield the folder with its socket."""
-    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    with tempfile.TemporaryDirectory(prefix="roleml-warm-") as folder:  # the path of a socket must be short
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(f"{folder}/socket")
-            listener.listen()
-            server = subprocess.Popen(
-                [sys.executable, *arguments, str(listener.fileno())],
-                stdin=subprocess.PIPE,
-                pass_fds=[listener.fileno()],
-                env=environment | variables,
-                start_new_session=True,  # so that it can end the programs after Ctrl-C
-            )
-        with server:
-            yield folder
-            server.kill()
+class ForkServers(contextlib.ExitStack):
+    """The servers of one process of pytest. They end when it closes this stack."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self.cold_python = sys.executable
+        self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        self._has_imported = False
 
-@pytest.fixture(scope="session")
-def warm_python() -> Iterator[str]:
-    """The path of a stand-in for `python`. Its folder also has one for `roleml`."""
-    if sys.platform != "linux":  # on macOS, the system's libraries do not survive a fork
-        yield sys.executable
-        return
-    with fork_server(HERE / "server.py") as folder:
-        stand_in = shlex.join([sys.executable, "-IS", str(HERE / "stand_in.py"), folder])
-        script = shlex.quote(str(Path(sys.executable).with_name("roleml")))
-        for name, command in {"python": stand_in, "roleml": f"{stand_in} {script}"}.items():
+    @cached_property
+    def warm_python(self) -> str:
+        """The path of a stand-in for `python`. Its folder also has one for `roleml`."""
+        if sys.platform != "linux":  # on macOS, the system's libraries do not survive a fork
+            return self.cold_python
+        if Path(self.cold_python).with_name(stand_in.WITH_ROLEML).is_socket():
+            return self.cold_python  # a test has started this pytest, which shares that test's servers
+
+        # The path of a socket must be short.
+        folder = self.enter_context(tempfile.TemporaryDirectory(prefix="roleml-warm-"))
+        for name in SERVERS:
+            self._start_server(name, folder)
+        python = shlex.join([self.cold_python, "-IS", stand_in.__file__, folder])
+        script = shlex.quote(str(Path(self.cold_python).with_name("roleml")))
+        for name, command in {"python": python, "roleml": f"{python} {script}"}.items():
             Path(folder, name).write_text(f'#!/bin/sh\nexec {command} "$@"\n', encoding="utf-8")
             Path(folder, name).chmod(0o755)
-        yield f"{folder}/python"
+        return f"{folder}/python"
+
+    def wait_for_imports(self) -> None:
+        """Return when the main server is ready, so that its imports do not use up a deadline of a test."""
+        if not self._has_imported:
+            subprocess.run([self.warm_python, "-c", ""], env=self._environment, check=True)
+            self._has_imported = True
+
+    def _start_server(self, name: str, folder: str) -> None:
+        arguments, variables = SERVERS[name]
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.bind(f"{folder}/{name}")
+            listener.listen()
+            server = subprocess.Popen(
+                [self.cold_python, "-IS", "-c", ON_DEMAND, *arguments, str(listener.fileno())],
+                stdin=subprocess.PIPE,
+                pass_fds=[listener.fileno()],
+                cwd=ROOT,
+                env=self._environment | variables,
+                start_new_session=True,  # so that it can end the programs after Ctrl-C
+            )
+        self.enter_context(server)
+        self.callback(server.kill)
+
+
+_SERVERS = pytest.StashKey[ForkServers]()
+
+
+def start_programs_with(python: str) -> None:
+    sys.executable = python
+    multiprocessing.set_executable(python)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--cold-starts", action="store_true", help="start each program in a new interpreter")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "cold_starts: each of its programs starts in a new interpreter")
+    config.stash[_SERVERS] = ForkServers()
+
+
+@pytest.hookimpl(tryfirst=True)  # before the fixtures, which may start programs too
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    servers = item.config.stash[_SERVERS]
+    if item.get_closest_marker("cold_starts") or item.config.getoption("cold_starts"):
+        start_programs_with(servers.cold_python)
+        return
+    start_programs_with(servers.warm_python)
+    if item.get_closest_marker("system"):
+        servers.wait_for_imports()
+
+
+def pytest_unconfigure(config: pytest.Config) -> None:
+    with config.stash[_SERVERS] as servers:
+        start_programs_with(servers.cold_python)
 
 
 @pytest.fixture
-def warm_starts(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    real = multiprocessing.spawn.get_executable()
-    monkeypatch.setenv("OMP_NUM_THREADS", "1")  # as when the server imported the packages
-    monkeypatch.setattr(sys, "executable", warm_python)
-    multiprocessing.set_executable(warm_python)
-    yield
-    multiprocessing.set_executable(real)
-
-
-@pytest.fixture(scope="session")
-def warm_clock_server() -> Iterator[str]:
-    arguments = ("-S", ROOT / "roleml/virtual/start.py", "tests.warm.clock_server", "serve")
-    with fork_server(*arguments, PYTHONPATH=str(ROOT), PYTHONHASHSEED="0") as folder:
-        yield folder
-
-
-@pytest.fixture
-def warm_clock(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    if sys.platform == "linux":
-        folder = request.getfixturevalue("warm_clock_server")
-        command = ("-IS", str(HERE / "stand_in.py"), folder, VIRTUAL_CLOCK)
-        monkeypatch.setattr("roleml.simulation.virtual.caller._COMMAND", command)
+def warm_python(pytestconfig: pytest.Config) -> str:
+    """The stand-in for `python`, for a test that has the mark `cold_starts` and needs both kinds of start."""
+    return pytestconfig.stash[_SERVERS].warm_python

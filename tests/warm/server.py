@@ -1,6 +1,7 @@
 """A process that imports the large packages once, and forks a Python program for each stand-in that asks.
 
-It imports nothing of RoleML, and ends when its input closes. The argument is the descriptor of its socket.
+It ends when its input closes. Its first argument is the folder from which it also imports RoleML, or is
+empty. The second is the descriptor of its socket.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import select
 import signal
 import socket
 import sys
+import tempfile
 import types
 import warnings
 import weakref
@@ -26,6 +28,7 @@ from typing import Any
 
 PACKAGES = [
     "numpy",
+    "dp_accounting",
     "matplotlib.backends.backend_agg",
     "matplotlib.figure",
     "msgpack",
@@ -36,21 +39,53 @@ PACKAGES = [
     "torch",
     "yaml",
 ]
+#: These modules import the parts of RoleML that most programs need.
+ROLEML_MODULES = [
+    "roleml.cli.main",
+    "roleml.cli.progress.display",
+    "roleml.cli.simulate_front_end",
+    "roleml.essentials",
+    "roleml.experiments.checks.files",
+    "roleml.experiments.checks.runs",
+    "roleml.experiments.short_form.expansion",
+    "roleml.federated",
+    "roleml.hub.at_site.program",
+    "roleml.hub.execution.process",
+    "roleml.library.federated.server_roles",
+    "roleml.library.models.sklearn",
+    "roleml.library.trainers.epoch",
+    "roleml.messaging.rabbitmq.transport",
+    "roleml.simulation.command_line",
+    "roleml.simulation.groups.trainer",
+]
 MOST_DESCRIPTORS = 200
+#: With Python's own thresholds, the search for garbage visits the objects of torch again and again.
+GC_THRESHOLDS = (50_000, 20, 100)
 
 
-def import_packages() -> None:
+def import_packages(roleml_folder: str) -> None:
     gc.disable()
     for name in PACKAGES:
         if importlib.util.find_spec(name.partition(".")[0]):
             importlib.import_module(name)
     if torch := sys.modules.get("torch"):
         torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+    if roleml_folder:
+        import_roleml(roleml_folder)
     for each in gc.get_objects():
         if type(each) is weakref.finalize:
             each.atexit = False  # otherwise, each program would unregister all operators of torch at its end
     gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
     gc.enable()
+
+
+def import_roleml(folder: str) -> None:
+    sys.path.insert(0, folder)
+    for name in ROLEML_MODULES:
+        importlib.import_module(name)
+    sys.path.remove(folder)
+    importlib.import_module("roleml.shared.build").build_id()  # it reads all modules, and keeps the result
 
 
 def accept(listener: socket.socket) -> socket.socket:
@@ -77,14 +112,27 @@ def fork_program(connection: socket.socket) -> dict[str, Any]:
     request: dict[str, Any] = marshal.loads(connection.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL))
     for number in request["ignored"]:
         signal.signal(number, signal.SIG_IGN)
+    lifeline = descriptors.pop()
     if pid := os.fork():
+        kill_when_closed(lifeline, pid)
         for each in descriptors:
             os.close(each)
         watch(pid, connection)
     connection.close()
+    os.close(lifeline)
     os.setsid()
     renumber(descriptors, request["descriptors"])
     return request
+
+
+def kill_when_closed(pipe: int, pid: int) -> None:
+    """Let the kernel kill a process as soon as the other end of a pipe closes.
+
+    A test may go on once it has killed the stand-in. On a busy machine, `watch` would notice that too late.
+    """
+    fcntl.fcntl(pipe, fcntl.F_SETOWN, pid)
+    fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
+    fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC)
 
 
 def watch(pid: int, connection: socket.socket) -> None:
@@ -140,10 +188,12 @@ def settle(request: dict[str, Any]) -> None:
     os.umask(request["umask"])
     os.environ.clear()
     os.environ.update(request["environment"])
+    tempfile.tempdir = None  # the server's imports have read its own TMPDIR
     sys.executable = request["executable"]
     sys.path[:0] = [os.path.abspath(each) for each in os.getenv("PYTHONPATH", "").split(os.pathsep) if each]
-    sys.stdin = sys.__stdin__ = stream(0, "surrogateescape")
-    sys.stdout = sys.__stdout__ = stream(1, "surrogateescape")
+    errors = "replace" if "PYTHONIOENCODING" in os.environ else "surrogateescape"
+    sys.stdin = sys.__stdin__ = stream(0, errors)
+    sys.stdout = sys.__stdout__ = stream(1, errors)
     sys.stderr = sys.__stderr__ = stream(2, "backslashreplace")
     if os.environ.get("PYTHONWARNINGS"):
         warnings.simplefilter("error")
@@ -158,6 +208,7 @@ def settle(request: dict[str, Any]) -> None:
 def run(first: str, *rest: str) -> None:
     if first == "-m":
         sys.argv, sys.path = [*rest], [os.getcwd(), *sys.path]
+        warnings.filterwarnings("ignore", ".* found in sys.modules", RuntimeWarning, "runpy")
         runpy.run_module(rest[0], run_name="__main__", alter_sys=True)
     elif first == "-c":
         sys.argv, sys.path = [first, *rest[1:]], ["", *sys.path]
@@ -181,8 +232,9 @@ def main() -> None:
     del sys.path[0]
     codes: list[int] = []
     atexit.register(end, codes)  # the first one is called last
-    import_packages()
-    request = fork_program(accept(socket.socket(fileno=int(sys.argv[1]))))
+    roleml_folder, listener = sys.argv[1:]
+    import_packages(roleml_folder)
+    request = fork_program(accept(socket.socket(fileno=int(listener))))
     settle(request)
     try:
         run(*request["arguments"])

@@ -10,14 +10,20 @@ from pathlib import Path
 
 import pytest
 
+from roleml.simulation.virtual import caller
 from tests.library.architectures.absent import rounds_of, simulate
-from tests.programs import Program
+from tests.programs import ROOT, Program
+from tests.warm import stand_in
+from tests.warm.fixtures import start_programs_with
+
+pytestmark = pytest.mark.cold_starts
 
 DESCRIBE = """
-import atexit, os, signal, sys, threading, warnings
+import atexit, os, signal, sys, tempfile, threading, warnings
 
 print(sys.argv, sys.path, __name__, os.getcwd(), os.environ["WORD"], oct(os.umask(0)), input(), "é")
-print(sorted(os.listdir("/dev/fd")), signal.getsignal(signal.SIGINT), "roleml" in sys.modules)
+print(sorted(os.listdir("/dev/fd")), signal.getsignal(signal.SIGINT), sys.stdout.errors)
+print(tempfile.gettempdir())
 try:
     warnings.warn("careful")
 except UserWarning as error:
@@ -35,6 +41,7 @@ def test_a_program_sees_the_same_as_after_a_real_start(
 ) -> None:
     (tmp_path / "describe.py").write_text(DESCRIBE, encoding="utf-8")
     environment = {**os.environ, "WORD": "one", "PYTHONPATH": "more", "PYTHONWARNINGS": "error"}
+    environment |= {"PYTHONIOENCODING": "utf-8:replace", "TMPDIR": str(tmp_path)}
     real, warm = (
         subprocess.run(
             [python, *(each.format(tmp_path) for each in arguments), "two words"],
@@ -51,9 +58,9 @@ def test_a_program_sees_the_same_as_after_a_real_start(
     assert (warm.returncode, warm.stdout, warm.stderr) == (real.returncode, real.stdout, real.stderr)
 
 
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_a_signal_ends_the_program(number: signal.Signals, tmp_path: Path) -> None:
+def test_a_signal_ends_the_program(number: signal.Signals, warm_python: str, tmp_path: Path) -> None:
+    start_programs_with(warm_python)
     (tmp_path / "waiting.py").write_text(WAIT, encoding="utf-8")
     with Program(tmp_path, "waiting") as program:
         program.line_with("waiting")
@@ -69,9 +76,38 @@ def test_programs_begin_with_numpy_but_draw_different_numbers(warm_python: str) 
 
 
 @pytest.mark.slow
-def test_a_run_on_the_virtual_clock_is_the_same_as_after_a_real_start(request, tmp_path, monkeypatch):
+def test_a_run_on_the_virtual_clock_is_the_same_as_after_a_real_start(warm_python, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     real = simulate("async", seconds=(10, 10, 23))
-    request.getfixturevalue("warm_clock")
+    start_programs_with(warm_python)
     warm = simulate("async", seconds=(10, 10, 23))
     assert (rounds_of(warm), warm.result, warm.seconds) == (rounds_of(real), real.result, real.seconds)
+
+
+def test_a_run_on_the_virtual_clock_goes_to_its_own_server(monkeypatch):
+    monkeypatch.setattr(os, "environ", {"OMP_NUM_THREADS": "1", "PYTHONHASHSEED": "0"})
+    assert stand_in.choose_server([*caller._COMMAND, "7"]) == stand_in.WITH_VIRTUAL_CLOCK
+
+
+def test_only_a_warm_program_begins_with_roleml(warm_python):
+    def begins_with_roleml(python, **variables):
+        command = [python, "-c", "import sys; print('roleml.federated' in sys.modules)"]
+        environment = {"OMP_NUM_THREADS": "1", "PYTHONPATH": str(ROOT), **variables}
+        return subprocess.check_output(command, env=environment) == b"True\n"
+
+    assert begins_with_roleml(warm_python) == (sys.platform == "linux")
+    assert not begins_with_roleml(warm_python, PYTHONHASHSEED="1")
+    assert not begins_with_roleml(sys.executable)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "folder", "path"),
+    [("-m show", ".", "release"), ("-m show", "release", ""), ("release/show.py", ".", "")],
+)
+def test_a_program_imports_the_version_in_its_path(warm_python, tmp_path, arguments, folder, path):
+    (tmp_path / "release/roleml").mkdir(parents=True)
+    (tmp_path / "release/roleml/__init__.py").write_text("__version__ = 'released'")
+    (tmp_path / "release/show.py").write_text("import roleml; print(roleml.__version__)")
+    environment = {**os.environ, "PYTHONPATH": path}
+    shown = subprocess.check_output([warm_python, *arguments.split()], cwd=tmp_path / folder, env=environment)
+    assert shown == b"released\n"

@@ -36,6 +36,8 @@ from roleml.core.builders.value_types import Field, Integer, Record
 from roleml.core.context import RoleInstanceID
 from roleml.shared.yaml_files import load_yaml_with_marks
 
+pytestmark = pytest.mark.cold_starts
+
 FULL: dict[str, Any] = {
     "name": "client1",
     "address": "127.0.0.1:5001",

@@ -14,6 +14,8 @@ import roleml.essentials as rml
 from roleml.core.role.proxies import Payload
 from tests.actors import Actors
 
+pytestmark = pytest.mark.cold_starts
+
 
 class TrainerAPI(Protocol):
     def get_size(self, unit: str = "samples") -> str:

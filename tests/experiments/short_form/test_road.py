@@ -20,6 +20,8 @@ from roleml.federated.training import experiment_of
 from roleml.library.architectures import Architecture, Local, Server
 from roleml.library.models.elements import build_model
 
+pytestmark = pytest.mark.cold_starts
+
 X = np.random.default_rng(0).normal(size=(60, 4)).astype(np.float32)
 BUILT = []
 

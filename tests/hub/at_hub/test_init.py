@@ -174,6 +174,7 @@ def test_a_unit_repeats_the_command_and_never_has_a_password(
     assert "secret" not in "".join(capsys.readouterr())
 
 
+@pytest.mark.one_try("the order of starting")
 def test_a_machine_waits_for_its_broker_but_not_after_a_refusal(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -28,6 +28,8 @@ from tests.hub.sites import network_run, statistics, trees, write_tables
 from tests.hub.test_commands import ask
 from tests.proxy import serving
 
+pytestmark = pytest.mark.one_try("privacy")
+
 READER = """\
 import numpy as np
 
@@ -170,7 +172,7 @@ def test_no_trust_is_offered_without_the_rule_a_signature_or_against_a_known_key
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_a_trial_shows_its_outcome_only_to_the_owner(capsys: pytest.CaptureFixture[str]) -> None:
     site = Site(ask_to_trust=True, approve=True, min_count=5, requires=[{"secure-sum": {"sites": 3}}])
     site.offer(WITH_READER, signed=True)
@@ -202,7 +204,7 @@ for round in federated.rounds(model):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_starts")
+@pytest.mark.system
 def test_a_script_and_a_survey_can_be_tried(capsys: pytest.CaptureFixture[str]) -> None:
     Path("train.py").write_text(SCRIPT)
     site = Site(approve=True, trusts={"alice": public_key(Path("keys"), "alice")})

@@ -74,7 +74,6 @@ def test_a_comparison_warns_only_of_quorums_that_differ_and_matter():
     assert list(filter(warns, pairs)) == pairs[:2]
 
 
-@pytest.mark.usefixtures("warm_clock")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "waits"), [("server", None), ("hierarchy", None), ("ring", None), ("hierarchy", True)]

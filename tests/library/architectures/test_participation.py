@@ -27,7 +27,7 @@ from tests.library.architectures.absent import (
     simulate,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_clock")]
+pytestmark = pytest.mark.slow
 
 ALL = "123456"
 AWAY = {"online": {2: [[DAY_S, None]]}}

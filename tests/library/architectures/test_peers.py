@@ -20,7 +20,7 @@ from tests.library.architectures import peers
 from tests.library.architectures.absent import DAY_S, kind
 from tests.library.architectures.peers import DATA, SIZES, own_values, trained
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_clock")]
+pytestmark = pytest.mark.slow
 
 PUSH = kind("gossip", mode="push", graph="complete")
 AWAY_TO_THE_END = {"online": [[0, 15], [95, None]]}

@@ -13,6 +13,8 @@ import pytest
 
 from roleml.library.data.reading import read_once
 
+pytestmark = pytest.mark.cold_starts
+
 MODULE = """
 import numpy as np
 from roleml.library.data.reading import read_once

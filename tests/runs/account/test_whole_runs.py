@@ -19,7 +19,7 @@ from roleml.shared.units import size
 from tests.library.architectures.absent import kind
 from tests.runs.account.designs import MODEL_BYTES, mbps, simulate
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_clock")]
+pytestmark = pytest.mark.slow
 
 OWN = "tests.runs.account.designs.WithPeers"
 TREE = kind("hierarchy", aggregators=2)

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 
 from roleml.shared.collections.frozen import OrderedFrozenSet
 
+pytestmark = pytest.mark.cold_starts
+
 members = st.lists(st.text(max_size=3))
 
 
