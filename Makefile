@@ -23,17 +23,20 @@ ARGS     ?=
 # What `make unit` runs by default: the runtime and the library, with one call of `federated.train` for each architecture.
 # It leaves out the folders whose tests run whole studies.
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
+# What runs with other versions than the pinned ones.
+PART     := tests/messaging tests/broker tests/library
 DIST     ?= dist
 # The tests of a file share their fixtures, so they run in one process. Many tests wait, so there are more processes
-# than cores. tests/durations.py sorts the files, with long ones first.
-SIDE_BY_SIDE := --numprocesses 4 --dist loadfile --no-loadscope-reorder
+# than cores. tests/durations.py sorts the files, with long ones first. tests/second_try.py says which failed tests are
+# repeated.
+SIDE_BY_SIDE := --numprocesses 4 --dist loadfile --no-loadscope-reorder --second-try
 BIN      := $(VENV)/bin
 
 # Containers often set this variable. Then each of the hundreds of programs in the tests would compile RoleML again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -44,7 +47,7 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
 unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (70 seconds)
 	@$(BIN)/python -m pytest --numprocesses 3 --hypothesis-profile quick -m "not broker and not slow and not extra" \
-	  $(TESTS) $(ARGS)
+	  --cold-starts $(TESTS) $(ARGS)
 
 # tests/conftest.py says which tests have the mark `system`.
 test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch (27 minutes)
@@ -53,13 +56,22 @@ test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also wit
 test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser (45 minutes)
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
 
+# The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
+# only if they fail, so that it does not hide the tests that needed a second try.
+define lint_and_test
+@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
+$(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
+$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(1) $(ARGS); tests=$$?; \
+wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit $$tests
+endef
+
+# tests/durations.py chooses the tests.
+check: $(VENV)/.dev broker browser ## before a push: lint, the light test files, and the key tests of the others
+	$(call lint_and_test,--check)
+
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-# Lint runs in parallel, and is reported after the tests. If one of them fails, the other still runs.
 test: $(VENV)/.dev broker browser ## test-code, test-system and lint (about their sum)
-	@$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
-	$(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(ARGS); tests=$$?; \
-	wait $$!; lint=$$?; cat $(VENV)/lint.log; exit $$((tests + lint))
+	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
 $(VENV)/.compiled: $(VENV)/.dev
@@ -75,18 +87,18 @@ combinations: $(VENV)/.dev ## train with every pair of algorithm, merger, optimi
 mutants: $(VENV)/.dev broker ## count the wrong changes that the tests notice, as in ARGS="roleml/library --count 20"
 	$(BIN)/python -m tests.mutants $(ARGS)
 
-test-newest: ## messaging, broker and library tests with the newest versions that pyproject.toml allows (ten minutes)
+test-newest: ## messaging, broker, library and framework tests with the newest versions that pyproject.toml allows
 	@rm -rf .venv-newest
-	@$(MAKE) --no-print-directory test-part VENV=.venv-newest VERSIONS=/dev/null
+	@$(MAKE) --no-print-directory test-part VENV=.venv-newest VERSIONS=/dev/null PART='$(PART) tests/frameworks'
 
-test-oldest: $(BIN)/uv ## the same with the oldest versions that it allows (ten minutes)
+test-oldest: $(BIN)/uv ## messaging, broker and library tests with the oldest versions that it allows (ten minutes)
 	@rm -rf .venv-oldest
 	$(BIN)/uv pip compile pyproject.toml --extra test --resolution lowest-direct --only-binary :all: --no-config \
 	  --python '$(PYTHON)' --no-emit-index-url --no-annotate --quiet --output-file $(VENV)/oldest.txt
 	@$(MAKE) --no-print-directory test-part VENV=.venv-oldest VERSIONS=$(VENV)/oldest.txt
 
 test-part: $(VENV)/.test broker
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/messaging tests/broker tests/library $(ARGS)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(PART) $(ARGS)
 
 update: $(BIN)/uv ## pin the newest versions in constraints.txt, for each Python and platform
 	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.10 --upgrade \

@@ -1,0 +1,30 @@
+# A new release of a dependency can break RoleML without any commit, so this workflow also runs each week.
+name: newest versions
+
+on:
+  push:
+    branches: [main]
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  newest:
+    name: make test-newest
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      # The default build of torch has gigabytes of CUDA.
+      PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests run released versions from the history
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.14" # the newest one that RoleML supports
+      - run: make test-newest
