@@ -279,6 +279,7 @@ def wait_for_offer(site: Path, number: int) -> None:
 
 @pytest.mark.broker
 @pytest.mark.one_try("privacy")
+@pytest.mark.check
 def test_the_readme_trains_a_signed_model_at_two_sites(
     tmp_path: Path, managed_node: Node, managed_url: str
 ) -> None:

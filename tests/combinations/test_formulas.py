@@ -14,6 +14,8 @@ from roleml.simulation import Experiment, run
 from tests.combinations.network import HERE
 from tests.combinations.point import CLIENTS, FIRST_WEIGHT, LR
 
+pytestmark = pytest.mark.check
+
 #: The third round is the first that uses a state which was both created and updated.
 ROUNDS = 3
 TOLERANCE = 2e-6

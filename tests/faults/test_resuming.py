@@ -232,6 +232,7 @@ def test_a_run_with_restarted_processes_ends_with_the_weights_of_an_undisturbed_
         assert len(began) - len(trainings[name]) <= (name in ends)
 
 
+@pytest.mark.check
 def test_a_run_goes_on_after_all_processes_were_killed_at_once(run: Run, undisturbed: Any) -> None:
     weights, trainings = undisturbed
     others = [*CLIENTS, "server"]

@@ -402,6 +402,7 @@ def shuffled_stream_batches(seed=0, client=0):
 
 
 @pytest.mark.parametrize("one_pass", [iter, lambda batches: batches.next_batches(5)], ids=["epochs", "steps"])
+@pytest.mark.check
 def test_a_shuffled_stream_has_its_own_order_for_each_pass_client_and_seed(one_pass):
     def read_orders():
         orders = []

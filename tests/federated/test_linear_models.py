@@ -66,6 +66,7 @@ def test_skewed_digits_reach_the_accuracy_of_the_fit_on_all_rows() -> None:
 
 
 @pytest.mark.parametrize("estimator", [LogisticRegression(C=0.1), LinearRegression(), Ridge(30)], ids=str)
+@pytest.mark.check
 def test_one_client_has_the_result_of_scikit_learn(estimator: Any) -> None:
     y = Y if isinstance(estimator, LogisticRegression) else Y + 0.5
     run = train(estimator, [(X, y)], rounds=2)

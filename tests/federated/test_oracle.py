@@ -19,6 +19,8 @@ from roleml import federated
 from roleml.core.actor import rng_state
 from tests.federated.tutorial_tasks import TASKS, Task
 
+pytestmark = pytest.mark.check
+
 ROUNDS, BATCH, LR = 3, 8, 0.1
 OPTIMIZER = {"type": "sgd", "options": {"momentum": 0.5}}
 

@@ -15,6 +15,8 @@ from roleml.federated.training import experiment_of
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.trainers.dp_sgd import train_privately
 
+pytestmark = pytest.mark.check
+
 X = np.random.default_rng(0).normal(size=(1500, 2)).astype(np.float32)
 DATA = X, (X[:, 0] > X[:, 1]).astype(int)
 PRIVATE = {"epsilon": 1, "of": "records", "sizes": [1, 2], "batch_size": 128, "lr": 1.0}

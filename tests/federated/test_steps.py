@@ -125,6 +125,7 @@ def test_one_client_gets_the_weights_of_the_recipe_also_after_a_resume(options: 
 
 @pytest.mark.parametrize("algorithm", ["fedavg", "fedprox", "scaffold", "fednova"])
 @pytest.mark.parametrize("options", [TOGETHER, {"accumulate": 3}, {"local_steps": 3}], ids=str)
+@pytest.mark.check
 def test_several_clients_equal_a_loop_that_averages(algorithm: str, options: dict[str, Any]) -> None:
     run = train_in_order(network, CLIENTS, algorithm=algorithm, **options)
     assert_same(run.model, plain_loop(CLIENTS, algorithm=algorithm, **options), 2e-6)
@@ -199,6 +200,7 @@ def test_a_fit_gets_that_many_batches_of_its_sampler_also_after_a_resume() -> No
     assert sorted(seen) == sorted(x[:, 0].tolist())
 
 
+@pytest.mark.check
 def test_the_accountant_for_records_counts_the_true_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     deviations: list[float] = []
     monkeypatch.setattr(dp_sgd, "add_noise", lambda values, deviation: deviations.append(deviation) or values)
@@ -222,6 +224,7 @@ def test_the_accountant_for_records_counts_the_true_steps(monkeypatch: pytest.Mo
     ],
     ids=["less than a pass", "more than a pass", "epochs", "one batch"],
 )
+@pytest.mark.check
 def test_records_are_drawn_and_trained_as_the_accountant_assumes(
     monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], rate: float, count: int
 ) -> None:
@@ -248,6 +251,7 @@ def test_records_are_drawn_and_trained_as_the_accountant_assumes(
     np.testing.assert_allclose(run.model.weight.detach(), weight, atol=5e-6)
 
 
+@pytest.mark.check
 def test_batches_have_the_secret_members_and_sizes_that_the_accountant_assumes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -20,7 +20,7 @@ import pytest
 
 from tests.programs import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.extra, pytest.mark.usefixtures("warm_starts")]
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.slow, pytest.mark.extra]
 
 RUNS_ALL = bool(os.environ.get("ROLEML_ALL_TASKS"))
 NAMES = sorted(file.stem.removesuffix("_checks") for file in Path(__file__).parent.glob("*_checks.py"))

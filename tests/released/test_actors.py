@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from roleml.cli.main import main
+from tests.actors import wait_until
+from tests.broker.fixtures import vhost_on
 from tests.programs import Program, run_program
 from tests.released.releases import EARLIER_CLIENTS, LAST_RELEASE
-
-pytestmark = pytest.mark.usefixtures("warm_starts")
 
 #: The first release has no short names.
 TRAINER = "roleml.library.roles.trainer.epoch.EpochTrainer"
@@ -116,3 +117,18 @@ def test_an_earlier_client_trains_and_does_not_end_the_checks_of_answers(run, ve
 def test_a_run_goes_on_without_a_client_of_the_first_release(run):
     """That release has another layout of queues, so its actors count as offline."""
     assert run(None, [(EARLIER_CLIENTS[0], "Model"), (None, "Model")], min_clients=1) == (2 * 2, 2 * 20)
+
+
+def test_the_doctor_names_an_actor_of_the_first_release(tmp_path, managed_node, package_of, capsys):
+    management = f"http://guest:guest@127.0.0.1:{managed_node.management_port}"
+
+    def doctor_names_the_actor():
+        main(["doctor", "--broker", url, "--management", management, "--json"])
+        return "update RoleML for veteran" in capsys.readouterr().out
+
+    with vhost_on(managed_node) as vhost:
+        url = managed_node.url(vhost=vhost)
+        (tmp_path / "old.yaml").write_text(json.dumps({"name": "veteran", "broker": url, "roles": {}}))
+        with Program(tmp_path, "roleml", "run", "old.yaml", PYTHONPATH=package_of(EARLIER_CLIENTS[0])) as old:
+            old.line_with("is READY")
+            wait_until(doctor_names_the_actor, 60)

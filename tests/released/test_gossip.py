@@ -14,8 +14,6 @@ from tests.programs import Program, run_program
 from tests.released.releases import EARLIER_PEER, LAST_RELEASE
 from tests.released.test_actors import MODULE
 
-pytestmark = pytest.mark.usefixtures("warm_starts")
-
 GOSSIP = "roleml.library.architectures.gossip"
 STUDY = """
 import sys

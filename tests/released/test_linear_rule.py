@@ -8,7 +8,7 @@ import pytest
 
 from tests.programs import run_program
 
-pytestmark = [pytest.mark.extra, pytest.mark.usefixtures("warm_starts")]
+pytestmark = pytest.mark.extra
 
 PROGRAM = """
 import sys

@@ -19,7 +19,7 @@ import pytest
 from tests.programs import ROOT
 from tests.released.releases import LAST_RELEASE
 
-pytestmark = pytest.mark.extra
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.check, pytest.mark.extra]
 
 FOLDER = ROOT / "benchmarks/refactoring"
 COMMIT = os.environ.get("ROLEML_COMPARE_WITH") or LAST_RELEASE
@@ -56,7 +56,6 @@ def record(package, groups, file):
     return json.loads(file.read_text())
 
 
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize("part", PARTS)
 def test_only_the_accepted_values_differ(package_of, tmp_path, part):
     before = record(package_of(COMMIT), PARTS[part], tmp_path / "before.json")

@@ -15,7 +15,7 @@ from tests.hub.sites import network_run, write_tables
 from tests.hub.world import world_on, write
 from tests.released.releases import EARLIER_SITE, LAST_RELEASE
 
-pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.usefixtures("warm_starts")]
+pytestmark = [pytest.mark.slow, pytest.mark.broker]
 
 SITES = ["north", "south", "west"]
 

@@ -28,7 +28,6 @@ def test_an_interrupted_federation_continues_to_the_same_result(
     assert result == pytest.approx(json.loads((STORED / version / "result.json").read_text()))
 
 
-@pytest.mark.usefixtures("warm_starts")
 class TestSamples:
     """The samples of the first two releases, with the results that these releases gave."""
 
@@ -92,7 +91,6 @@ OPENED_WITH_SECRETS = [("5c1518a", "keys hub"), ("a1609ed", "records hub"), ("8c
 
 @pytest.mark.slow
 @pytest.mark.extra
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize(("version", "names"), OPENED)
 def test_the_runs_and_checkpoints_of_a_release_give_their_values(version: str, names: str) -> None:
     check_samples(SAMPLES / version, names)
@@ -101,7 +99,6 @@ def test_the_runs_and_checkpoints_of_a_release_give_their_values(version: str, n
 @needs_samples_with_secrets
 @pytest.mark.broker
 @pytest.mark.extra
-@pytest.mark.usefixtures("warm_starts")
 @pytest.mark.parametrize(("version", "names"), OPENED_WITH_SECRETS)
 def test_the_hub_and_the_sites_of_a_release_give_their_values(version: str, names: str) -> None:
     check_samples(SAMPLES_WITH_SECRETS / version, names)

@@ -16,6 +16,8 @@ from roleml.legacy import MOVED, RENAMED
 from tests.programs import ROOT, run_program
 from tests.released.test_paths import RELEASED
 
+pytestmark = pytest.mark.cold_starts
+
 #: Calls a function of the build backend as pip does. In a real build, RoleML cannot be imported.
 BUILD = """
 import sys

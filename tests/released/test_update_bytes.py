@@ -12,6 +12,8 @@ import pytest
 from roleml.library.updates.rows import MOST_IN_ONE_PIECE
 from tests.released import update_bytes
 
+pytestmark = pytest.mark.one_try("code")
+
 
 @pytest.mark.extra
 def test_compressed_and_masked_updates_keep_their_bytes(package_of, tmp_path):

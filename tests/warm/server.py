@@ -36,6 +36,7 @@ PACKAGES = [
     "sklearn.datasets",
     "sklearn.linear_model",
     "sklearn.neural_network",
+    "threadpoolctl",
     "torch",
     "yaml",
 ]
@@ -205,6 +206,14 @@ def settle(request: dict[str, Any]) -> None:
         torch.default_generator.seed()
 
 
+def use_all_cores() -> None:
+    """Undo the limit of one thread, with which the server has imported the packages."""
+    cores = len(os.sched_getaffinity(0))
+    sys.modules["threadpoolctl"].threadpool_limits(cores)
+    if torch := sys.modules.get("torch"):
+        torch.set_num_threads(cores)
+
+
 def run(first: str, *rest: str) -> None:
     if first == "-m":
         sys.argv, sys.path = [*rest], [os.getcwd(), *sys.path]
@@ -236,6 +245,8 @@ def main() -> None:
     import_packages(roleml_folder)
     request = fork_program(accept(socket.socket(fileno=int(listener))))
     settle(request)
+    if "OMP_NUM_THREADS" not in os.environ:
+        use_all_cores()
     try:
         run(*request["arguments"])
     except SystemExit as wish:

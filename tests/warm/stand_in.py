@@ -29,7 +29,7 @@ SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.
 
 def choose_server(arguments: list[str]) -> str | None:
     """Return the server for a program, or None if it needs something that only a cold start does."""
-    if not arguments or os.environ.get("OMP_NUM_THREADS") != "1":
+    if not arguments or os.environ.get("OMP_NUM_THREADS", "1") != "1":
         return None
     other_variables = {
         name: value

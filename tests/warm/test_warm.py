@@ -111,3 +111,11 @@ def test_a_program_imports_the_version_in_its_path(warm_python, tmp_path, argume
     environment = {**os.environ, "PYTHONPATH": path}
     shown = subprocess.check_output([warm_python, *arguments.split()], cwd=tmp_path / folder, env=environment)
     assert shown == b"released\n"
+
+
+@pytest.mark.parametrize("environment", [{}, {"OMP_NUM_THREADS": "1"}])
+def test_numpy_has_as_many_threads_as_after_a_real_start(warm_python, environment):
+    pools = "threadpoolctl.ThreadpoolController().select(user_api='blas').info()"
+    program = f"import numpy, threadpoolctl; print(set(pool['num_threads'] for pool in {pools}))"
+    real = subprocess.check_output([sys.executable, "-c", program], env=environment)
+    assert subprocess.check_output([warm_python, "-c", program], env=environment) == real

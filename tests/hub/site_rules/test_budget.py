@@ -20,6 +20,8 @@ from tests.hub.sites import Sites, network_run, write_tables
 from tests.private_steps import PrivateSteps
 from tests.programs import ROOT
 
+pytestmark = pytest.mark.check
+
 dp_accounting = pytest.importorskip("dp_accounting")
 
 RULES = {"epsilon": {"total": 3, "unit": "site"}}

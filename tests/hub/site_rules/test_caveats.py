@@ -113,6 +113,7 @@ def write_few_ill_patients(sites: Sites) -> None:
 
 
 @pytest.mark.parametrize("run_of", [network_run, trees])
+@pytest.mark.check
 def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: Any) -> None:
     write_few_ill_patients(sites)
     seen = sites.run(run_of(scores=["confusion", "per_class", "auc"], metric="f1"), SAFE_RULES)
@@ -135,6 +136,7 @@ def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: An
     ],
     ids=["first site", "last site", "one site has rules", "just enough rows"],
 )
+@pytest.mark.check
 def test_the_strictest_min_count_hides_a_small_total(
     sites: Sites, min_counts: dict[str, int], is_hidden: bool
 ) -> None:
@@ -175,6 +177,7 @@ def test_an_untested_class_is_named_although_another_total_is_hidden(sites: Site
     assert "no samples of" in write_page(run, sites.folder / "report.html").read_text()
 
 
+@pytest.mark.check
 def test_a_hidden_total_of_one_site_is_not_the_difference_of_the_other_totals(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,6 +33,8 @@ from tests.hub.sites import (
     write_tables,
 )
 
+pytestmark = pytest.mark.check
+
 pytest.importorskip("dp_accounting")
 
 PLANTED = re.compile(r"(?i)zq[a-z]*\d*|(north|south)\.csv")

@@ -260,6 +260,7 @@ def test_a_study_is_useful_within_safe_rules(sites: Sites) -> None:
     assert found["disease"]["categories"] == ["cold", "flu"]
 
 
+@pytest.mark.check
 def test_a_category_is_named_only_if_one_site_alone_has_min_count_rows(sites: Sites) -> None:
     wards = {"north": {"shared": 4, "own": 5, "large": 20}, "south": {"shared": 4, "large": 20}}
     for name, counts in wards.items():
@@ -289,6 +290,7 @@ def test_a_device_judges_its_runs_again_when_a_rule_changes(sites: Sites) -> Non
     assert device._verdicts["t"].startswith("its rule 'min_count' is 6")
 
 
+@pytest.mark.check
 def test_a_device_keeps_its_floors_if_the_hub_asks_for_more(sites: Sites) -> None:
     study = statistics(min_count=1, quantiles=[], rename={"patient": "id"})
     seen = sites.run(statistics(min_count=1, columns=["disease"]), {"min_count": 5}, judges=False)
@@ -319,6 +321,7 @@ def test_a_device_keeps_its_floors_if_the_hub_asks_for_more(sites: Sites) -> Non
         (statistics(), {"columns": {"never": ["patent"]}}, "forbids a column that the table does not have"),
     ],
 )
+@pytest.mark.check
 def test_a_device_checks_what_it_sends(sites: Sites, study: Any, rules: Any, error: str) -> None:
     assert error in sites.run(study, rules, judges=False).error
 

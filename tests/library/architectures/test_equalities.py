@@ -19,6 +19,8 @@ from tests.library.architectures.softmax import (
     weight_of,
 )
 
+pytestmark = pytest.mark.check
+
 ALL, MODEL_BYTES = range(len(SIZES)), FIRST.nbytes
 
 

@@ -75,6 +75,7 @@ def test_a_logistic_regression_reaches_the_fit_on_all_rows(options: Any, classes
 
 @pytest.mark.slow
 @pytest.mark.parametrize("classes", [2, 3, 4])
+@pytest.mark.check
 def test_balanced_classes_have_the_weights_of_scikit_learn_at_each_client(classes: int) -> None:
     """The penalty is strong, so a common factor of all weights changes the fit too."""
     y = np.digitize(NUMBERS[:, 0], [540, 620, 700][: classes - 1])

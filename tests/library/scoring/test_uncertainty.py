@@ -172,6 +172,7 @@ def intervals_of_table(rows: pd.DataFrame, scores: list[str], task: str) -> dict
 
 
 @pytest.mark.parametrize(("patients", "unnamed"), [(7, 0), (20, 0), (12, 5)])
+@pytest.mark.check
 def test_the_jackknife_leaves_out_one_whole_group_at_a_time(patients: int, unnamed: int) -> None:
     """Each of the `unnamed` visits lacks its patient, and so is a group of its own."""
     random = np.random.default_rng(0)

@@ -30,6 +30,8 @@ from tests.actors import Actors, Probe
 from tests.imports import ROOT
 from tests.library.secure.study import SIZE, Model, Study
 
+pytestmark = pytest.mark.check
+
 CLIP = ["delta", {"clip": {"norm": 2.0}}]
 
 

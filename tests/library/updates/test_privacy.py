@@ -35,6 +35,8 @@ from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort, Transfer
 from tests.library.conftest import Caller, host
 
+pytestmark = pytest.mark.check
+
 __all__ = ["host"]
 
 Host = Callable[..., rml.Actor]
