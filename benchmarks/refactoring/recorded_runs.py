@@ -43,7 +43,7 @@ UPDATES = {
 VIRTUAL = {"clock": "virtual", "devices": "phone"}
 PRIVATE = {**VIRTUAL, "seeded_noise": True, "epsilon": 8}
 
-#: The runs that the last release refuses, with a part of each message. Only these may fail on both sides.
+#: The runs that a version refuses, with a part of each message. Only these may fail with the current code.
 REFUSALS = {
     "stream/late-class": "the data have 2 classes",
     "stream/read-once": "a stream has no items for a further pass",
@@ -101,6 +101,15 @@ def list_trainings() -> dict[str, Options]:
         "rounds/cohorts": {**built_in, "clients": 8, "per_round": 3, "epochs": 2},
         "rounds/patience": {**module, "rounds": 12, "lr": 2.0, "patience": 2},
         "rounds/baselines": {**built_in, "baselines": True, "scores": ["f1", "auc"]},
+        "rounds/schedule": {**module, "lr": [0.1, 0.05, 0.01]},
+        "rounds/validate-every": {**module, "rounds": 5, "validate_every": 2},
+        "rounds/accumulate": {**module, "batch_size": 8, "accumulate": 2, "max_grad_norm": 0.1},
+        "rounds/precision": {**module, "precision": "bf16"},
+        "predictions/table": table,
+        "predictions/regression": {**regression, "model": models.make_regressor},
+        "predictions/trees": {**trees, "target": "cost"},
+        "predictions/images": images,
+        "predictions/texts": {**pretrained, "data": (data.make_texts(), labels)},
         "division/dirichlet": {**built_in, "alpha": 0.3},
         "division/classes": {**built_in, "clients": 5, "classes_per_client": 4},
         "model/scikit-learn": {**module, "model": SGDClassifier(loss="log_loss", random_state=0)},
@@ -169,6 +178,7 @@ def list_trainings() -> dict[str, Options]:
         "privacy/clip": {**built_in, "clip": 0.1},
         "privacy/clients": {**light, **PRIVATE},
         "privacy/records": {**module, **PRIVATE, "of": "records"},
+        "privacy/records-in-steps": {**module, **PRIVATE, "of": "records", "local_steps": 2, "batch_size": 8},
         "resumed/adam": {**buffers, "optimizer": "adam"},
         "resumed/scaffold": {**module, "algorithm": "scaffold", "per_round": 3},
         "resumed/gossip": {**built_in, "architecture": "gossip"},

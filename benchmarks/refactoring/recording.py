@@ -91,17 +91,35 @@ def record_run(name: str, options: Options, hosting: Options) -> Values:
         options = options | hosting
     if group == "resumed":
         return record_resumed_training(options | {"checkpoint": name})
+    if group == "predictions":
+        return record_predictions(options)
     return record_training(options)
 
 
 def record_training(options: Options) -> Values:
     run = federated.train(**options, quiet=True)
     values = flatten(run.metrics, "rounds") | flatten(run.result, "result")
+    values |= flatten(run.contributions, "contributions")
+    for caveat in getattr(run, "caveats", ()):  # earlier releases have none
+        values[f"caveats/{caveat.kind.value}"] = repr((caveat.names, caveat.sites))
     if options.get("clock") != "virtual":
         values = {path: value for path, value in values.items() if not path.endswith("seconds")}
     config = read_config(run.folder)
     needs = find_needs(config, {"federated": options})
     return needs | read_stored_models(run.folder) | values | describe_roles(config)
+
+
+def record_predictions(options: Options) -> Values:
+    """Return the predictions for a run's own inputs, of the returned model and of the stored one."""
+    run = federated.train(**options, quiet=True)
+    data = options["data"]
+    inputs = data[0] if isinstance(data, tuple) else data
+    own_code = options["model"] if callable(options["model"]) else None
+    loaded = federated.load(run.folder, model=own_code)
+    values: Values = {}
+    for name, predictor in {"returned": run, "loaded": loaded}.items():
+        values |= flatten(np.asarray(predictor.predict(inputs)).tolist(), name)
+    return values
 
 
 def record_resumed_training(options: Options) -> Values:

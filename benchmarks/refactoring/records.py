@@ -49,6 +49,8 @@ def find_differences(before: Record, after: Record) -> Differences:
             differences[name] = {RUN: "only the second record has it"}
         elif ERROR in before[name] and ERROR in after[name]:
             differences[name] = {RUN: f"it fails in both records, in the second with {after[name][ERROR]}"}
+        elif ERROR in after[name]:
+            differences[name] = {RUN: f"it fails in the second record, with {after[name][ERROR]}"}
         elif before[name] != after[name]:
             differences[name] = describe_changed_values(before[name], after[name])
     return differences

@@ -150,7 +150,10 @@ def test_a_run_that_raises_is_a_difference_even_in_both_records_unless_its_refus
     monkeypatch.setitem(recording.REFUSALS, name, "another message")
     failing = recording.record_runs(patterns, {})
     assert records.find_differences(working, failing) == {
-        name: {"error": "absent -> ValueError: no statistics today"}
+        name: {"run": "it fails in the second record, with ValueError: no statistics today"}
+    }
+    assert records.find_differences(failing, working) == {
+        name: {"error": "ValueError: no statistics today -> absent"}
     }
     assert "fails in both records" in records.find_differences(failing, failing)[name]["run"]
 

@@ -27,7 +27,7 @@ COMMIT = os.environ.get("ROLEML_COMPARE_WITH") or LAST_RELEASE
 PARTS = {
     "architectures": ["architecture", "hosting", "virtual-clock", "application"],
     "methods": ["algorithm", "updates", "rounds", "privacy"],
-    "models": ["model", "texts", "trees", "statistics"],
+    "models": ["model", "texts", "trees", "statistics", "predictions"],
     "data": ["data", "division", "submission", "resumed"],
     "loaders": ["stream", "loader-workers", "test-loader"],
 }
