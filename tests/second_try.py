@@ -12,9 +12,11 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import tempfile
 import textwrap
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass
+from xml.etree import ElementTree
 
 import pytest
 
@@ -23,13 +25,15 @@ MOST_FAILURES = 5
 ERROR_LINES = 12
 #: A test whose path, name or parameters have one of these words does not need the mark `one_try`.
 ONE_TRY_WORDS = re.compile(
-    "privacy|private|secure|secret|noise|noisy|epsilon|budget|min_count|site_rules"
+    "privacy|private|secure|secret|noise|noisy|epsilon|budget|min_count|site_rules|password|permission"
     "|start_order|order_of_start|any_order|every_order"
-    "|reconnect|connection_loss|recovery|restart"
+    "|reconnect|connection_loss|recovery|restart|outlast"
 )
 
+_HAS_STARTED_A_PROGRAM = pytest.StashKey[bool]()
 
-@dataclass(frozen=True)
+
+@dataclass
 class Failure:
     error: str
     is_system_test: bool
@@ -40,7 +44,10 @@ def may_be_repeated(test: pytest.Item) -> bool:
     marks = {mark.name for mark in test.iter_markers()}
     if "one_try" in marks or "hypothesis" in marks:  # Hypothesis might draw other examples
         return False
-    return "system" in marks and not ONE_TRY_WORDS.search(test.nodeid)
+    if "system" not in marks or ONE_TRY_WORDS.search(test.nodeid):
+        return False
+    # Whole files have the mark `system`, also for their tests of code.
+    return "broker" in marks or test.stash.get(_HAS_STARTED_A_PROGRAM, False)
 
 
 def short_error(report: pytest.TestReport) -> str:
@@ -68,7 +75,8 @@ class FirstTry:
             is_system_test = getattr(report, "is_system_test", False)
             is_repeatable = getattr(report, "may_be_repeated", False)
             failure = Failure(short_error(report), is_system_test, is_repeatable)
-            self.failures.setdefault(report.nodeid, failure)
+            first = self.failures.setdefault(report.nodeid, failure)
+            first.may_be_repeated &= is_repeatable
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if session.shouldfail or session.shouldstop:
@@ -87,7 +95,11 @@ def passes_alone(test: str, config: pytest.Config) -> bool:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", test]
     if config.getoption("cold_starts", False):
         command.append("--cold-starts")
-    return subprocess.run(command, cwd=config.rootpath, check=False).returncode == pytest.ExitCode.OK
+    with tempfile.NamedTemporaryFile(suffix=".xml") as results:
+        done = subprocess.run([*command, f"--junit-xml={results.name}"], cwd=config.rootpath, check=False)
+        if done.returncode != pytest.ExitCode.OK:
+            return False
+        return ElementTree.parse(results.name).find(".//skipped") is None
 
 
 def print_summary(failures: dict[str, Failure], has_passed: dict[str, bool]) -> None:
@@ -111,12 +123,29 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "one_try(subject): a system test that gets no second try")
 
 
+@pytest.fixture(autouse=True)
+def _notice_programs(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Record whether a system test starts a program. Git does not count, since each run asks it."""
+    start = subprocess.Popen.__init__
+
+    def notice_and_start(process: subprocess.Popen, *arguments: object, **options: object) -> None:
+        start(process, *arguments, **options)
+        if not (isinstance(process.args, list) and process.args[0] == "git"):
+            request.node.stash[_HAS_STARTED_A_PROGRAM] = True
+
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.get_closest_marker("system"):
+            patch.setattr(subprocess.Popen, "__init__", notice_and_start)
+        yield
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Describe the test in its report, since that is all which pytest-xdist passes on from a worker."""
     report = yield
     report.is_system_test = item.get_closest_marker("system") is not None
-    report.may_be_repeated = may_be_repeated(item)
+    # The teardown of a shared fixture may fail because of any test that has used it.
+    report.may_be_repeated = may_be_repeated(item) and report.when != "teardown"
     return report
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.imports import ROOT, imported_modules, module_name, source_files
 
-pytestmark = pytest.mark.cold_starts
+pytestmark = [pytest.mark.check, pytest.mark.cold_starts]
 
 # A module may import from its own layer and from those before it in this list.
 LAYERS = [

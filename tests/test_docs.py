@@ -60,6 +60,7 @@ def load_generator() -> object:
     return module
 
 
+@pytest.mark.check
 def test_the_generated_pages_are_up_to_date() -> None:
     for path, text in load_generator().files().items():
         assert path.read_text(encoding="utf-8") == text, f"{path.name} is out of date: make schema"
@@ -346,6 +347,7 @@ def anchors_of(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+@pytest.mark.check
 def test_links_between_pages_are_valid() -> None:
     beside_programs = [*ROOT.glob("examples/**/*.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
     beside_programs += ROOT.glob("roleml/**/*.md")

@@ -13,9 +13,11 @@ from tests.programs import run_program
 pytestmark = [pytest.mark.slow, pytest.mark.one_try("code")]
 
 HEADER = """
-import os, pathlib, pytest
+import os, pathlib, pytest, subprocess
 
 def fail(name, times):
+    if name != "without_a_program":
+        subprocess.run(["true"])
     with open("tries", "a") as file:
         file.write(name + " ")
     count = pathlib.Path("tries").read_text().split().count(name)
@@ -100,6 +102,24 @@ def test_a_second_try_does_not_hide_a_test_that_ends_its_worker(run_pytest):
     code, output, _ = run_pytest([FLAKY, crash], "--second-try", "--numprocesses=1")
     assert code == 1
     assert "gets no second try: test_it.py::test_crash" in output
+
+
+def test_a_test_that_starts_no_program_is_one_of_code_in_spite_of_its_mark(run_pytest):
+    code, _, tries = run_pytest([source_of_test("without_a_program", "system")], "--second-try")
+    assert (code, tries) == (1, {"without_a_program": 1})
+
+
+def test_a_second_try_does_not_hide_a_failed_teardown(run_pytest):
+    fixture = "@pytest.fixture(autouse=True, scope='module')\ndef shared(): yield; fail('teardown', 1)"
+    code, _, tries = run_pytest([fixture, FLAKY], "--second-try")
+    assert (code, tries) == (1, {"flaky": 1, "teardown": 1})
+
+
+def test_a_skip_at_the_second_try_does_not_count_as_a_pass(run_pytest):
+    skipping = source_of_test("skipping", "system", "skipif(os.path.getsize('tries') > 0, reason='tried')")
+    code, output, _ = run_pytest([skipping], "--second-try")
+    assert code == 1
+    assert "1 skipped" in output
 
 
 @pytest.mark.parametrize("speed", [1, 30])

@@ -32,6 +32,7 @@ def test_each_test_has_its_own_vhost(
     assert [row["name"] for row in broker_node.list_queues(broker_vhost)] == ["left behind"]
 
 
+@pytest.mark.one_try("the test before it")
 def test_the_vhosts_of_earlier_tests_are_gone(broker_url: str) -> None:
     assert seen
     for vhost in seen:
@@ -43,11 +44,13 @@ def test_a_test_may_kill_the_breakable_node(breakable_node: Node, breakable_url:
     breakable_node.kill()
 
 
+@pytest.mark.one_try("the test before it")
 def test_the_next_test_finds_it_running(breakable_node: Node, breakable_url: str) -> None:
     open_connection(breakable_url).close()
     breakable_node.pause()
 
 
+@pytest.mark.one_try("the test before it")
 def test_the_next_test_does_not_find_it_paused(breakable_url: str) -> None:
     open_connection(breakable_url).close()
 

@@ -94,6 +94,7 @@ def test_each_model_is_sent_once_and_counts_for_its_round(server: Server, client
     assert (server.uploads, client.roles["trainer"].trainings) == (3, 3)
 
 
+@pytest.mark.one_try("the order of messages")
 def test_a_test_does_not_overtake_the_request_to_keep_its_model(
     server: Server, actors: Actors, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,6 +168,7 @@ def test_a_client_that_can_no_longer_decode_a_reference_gets_the_model(
     assert (server.uploads, client.roles["trainer"].trainings) == (2, 1)
 
 
+@pytest.mark.one_try("privacy")
 def test_only_its_sender_can_refer_to_a_kept_model(server: Server, client: Any, actors: Actors) -> None:
     server.validate()
     other = rml.Role()

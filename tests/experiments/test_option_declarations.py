@@ -77,6 +77,7 @@ def test_a_new_option_needs_only_its_declaration_and_generated_files(tmp_path: P
         assert text in (tmp_path / file).read_text(encoding="utf-8")
 
 
+@pytest.mark.check
 def test_the_files_that_repeat_the_declarations_are_up_to_date() -> None:
     for path, text in runpy.run_path(str(ROOT / "docs/tools/option_files.py"))["files"]().items():
         assert path.read_text(encoding="utf-8") == text, f"{path.name} is out of date: make schema"

@@ -153,6 +153,7 @@ def test_a_task_that_outlasts_its_trainer_gets_no_new_script() -> None:
     assert "its role has ended" in str(outcome.result(60))
 
 
+@pytest.mark.one_try("privacy")
 def test_only_the_user_can_reach_the_socket() -> None:
     with Rendezvous.hosted() as (rendezvous, listener, _):
         assert Path(listener.getsockname()).parent == rendezvous.folder

@@ -17,6 +17,8 @@ from tests import four_methods
 from tests.programs import run_program
 from tests.released import studies
 
+pytestmark = pytest.mark.one_try("code")
+
 CONTINUED = {
     "5c1518a": """regression regression_at_clients months months_with_module index_of_pandas random_subset
         random_subset_and_default_clients subset_with_generator shuffled_and_collated frozen_layer forecaster

@@ -14,7 +14,7 @@ from roleml.runs.settings import settings as settings_in
 from roleml.simulation import Experiment
 from tests.runs.application import DIGITS, simulate
 
-pytestmark = pytest.mark.usefixtures("project")
+pytestmark = [pytest.mark.one_try("code"), pytest.mark.usefixtures("project")]
 
 DROPOUT = """
 import torch

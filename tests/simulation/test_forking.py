@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 pytestmark = [
+    pytest.mark.one_try("code"),
     pytest.mark.cold_starts,
     pytest.mark.skipif(sys.platform != "linux", reason="workers are forked only on Linux"),
 ]

@@ -245,6 +245,7 @@ def test_a_line_keeps_the_order_and_ends_with_the_other_station() -> None:
             here.send(0)
 
 
+@pytest.mark.one_try("privacy")
 def test_a_station_answers_only_those_with_its_key() -> None:
     url, asked = "embedded://lines", list[str]()
     with Station(url, "a", KEY.encode(), {"join": asked.append}), ExitStack() as stack:

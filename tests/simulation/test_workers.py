@@ -166,6 +166,7 @@ def is_alive(pid: int) -> bool:
     return True
 
 
+@pytest.mark.cold_starts
 def test_any_number_of_workers_gives_the_same_weights(write: Write) -> None:
     experiment = Experiment.load(write(FEDERATED))
     one, two, three = (run(experiment, workers=workers).result for workers in (1, 2, 3))

@@ -10,6 +10,9 @@ A warm start differs from a cold one, so the following tests need the mark `cold
 - Tests that use process ids, SIGSTOP, process groups or a terminal. The process that a test starts is only a
   stand-in, which passes the usual signals on to the program.
 - Tests that a seed repeats a run, since all programs hash texts alike, and share the addresses of objects.
+- Tests of the words that a site's censor lets through, since it learns them from the imported modules.
+
+If several tests share a fixture that starts programs, mark their whole file.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ SERVERS = {
     stand_in.WITHOUT_ROLEML: ([HERE / "server.py", ""], {}),
     stand_in.WITH_VIRTUAL_CLOCK: (
         ["-S", stand_in.CLOCK_START, "tests.warm.clock_server", "serve"],
-        {"PYTHONPATH": str(ROOT), "PYTHONHASHSEED": "0"},
+        {"PYTHONPATH": str(ROOT)},
     ),
 }
 
@@ -92,7 +95,7 @@ class ForkServers(contextlib.ExitStack):
                 stdin=subprocess.PIPE,
                 pass_fds=[listener.fileno()],
                 cwd=ROOT,
-                env=self._environment | variables,
+                env=self._environment | variables | {"PYTHONHASHSEED": "0"},  # so that a failure repeats
                 start_new_session=True,  # so that it can end the programs after Ctrl-C
             )
         self.enter_context(server)

@@ -26,7 +26,7 @@ from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
 from tests.hub.world import ADMIN, World, study, world_on, write
 
-pytestmark = [pytest.mark.one_try("privacy"), pytest.mark.extra]  # signatures
+pytestmark = [pytest.mark.cold_starts, pytest.mark.one_try("privacy"), pytest.mark.extra]  # signatures
 
 
 @pytest.fixture(scope="module")
