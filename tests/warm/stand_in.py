@@ -48,7 +48,7 @@ def choose_server(arguments: list[str]) -> str | None:
 
 def has_another_roleml(folder: str) -> bool:
     package = os.path.realpath(os.path.join(folder, "roleml"))
-    return package != PACKAGE and os.path.isdir(package)
+    return package != PACKAGE and (os.path.isdir(package) or os.path.isfile(f"{package}.py"))
 
 
 def run_by_server(folder: str, server: str, arguments: list[str]) -> int:
