@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import atexit
 import contextlib
-import gc
 import logging
 import os
 import re
 import signal
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
-
-from tests.warm.server import GC_THRESHOLDS
 
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
@@ -33,7 +29,13 @@ SYSTEM_NAMES = {"Browser", "Program", "run_program", "subprocess", "type_in"}
 # Failed assertions in these modules also show their values.
 pytest.register_assert_rewrite("tests.messaging", "tests.broker", "tests.faults", "tests.core")
 
-pytest_plugins = ["tests.broker.fixtures", "tests.durations", "tests.second_try", "tests.warm.fixtures"]
+pytest_plugins = [
+    "tests.broker.fixtures",
+    "tests.durations",
+    "tests.garbage",
+    "tests.second_try",
+    "tests.warm.fixtures",
+]
 
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
@@ -47,10 +49,6 @@ for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test wo
 # inherit this, but tests send them these signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
-
-# At its end, Python would search the objects of torch and of thousands of tests for garbage, for seconds.
-atexit.register(gc.freeze)
-gc.set_threshold(*GC_THRESHOLDS)
 
 # pytest-timeout limits the time of a test. A deadline for single examples would fail on a busy machine.
 settings.register_profile("roleml", deadline=None, print_blob=True)
@@ -92,16 +90,6 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if not without_extra(config) or collection_path.suffix != ".py":
         return None
     return bool(IMPORTS_EXTRA.search(collection_path.read_text(encoding="utf-8"))) or None
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
-    """Collect no garbage meanwhile. Imports leave little, and the search takes a quarter of the time."""
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        gc.enable()
 
 
 @contextlib.contextmanager

@@ -56,5 +56,6 @@ def _clean_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
 
 def collect_garbage() -> int:
     """Free the tensors of earlier checks, and return the memory that remains in use."""
+    gc.unfreeze()  # the objects of earlier files are frozen
     gc.collect()
     return allocated_bytes()

@@ -13,6 +13,7 @@ from roleml.library.recorder.entries import RECORD, read_record
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 from roleml.simulation import Experiment
+from tests.warm.fixtures import start_programs_with
 
 #: the slower client needs an hour for its 100 samples
 DEVICES = {"client1": {"seconds_per_sample": 9, "speed": 0.25}, "client2": {"seconds_per_sample": 9}}
@@ -54,12 +55,14 @@ def test_a_resumed_run_continues_at_its_simulated_time():
 
 
 @pytest.mark.cold_starts
-def test_the_noise_for_privacy_repeats_only_on_request():
+def test_the_noise_for_privacy_repeats_only_on_request(warm_python):
     def noisy(**options):
         return weights(train(rounds=1, epsilon=8, quiet=True, **options))
 
+    seeded = noisy(seeded_noise=True)
+    start_programs_with(warm_python)  # only now, so that the runs come from different starts of Python
+    assert noisy(seeded_noise=True) == seeded
     assert noisy() != noisy()
-    assert noisy(seeded_noise=True) == noisy(seeded_noise=True)
 
 
 @pytest.mark.parametrize("seeded_noise", [False, True])

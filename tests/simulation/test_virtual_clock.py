@@ -54,7 +54,6 @@ def metrics(does, scripts=1, **section):
     return run(experiment(does, scripts, **section)).metrics
 
 
-@pytest.mark.cold_starts
 def test_each_kind_of_wait_takes_its_simulated_time():
     outcome = run(experiment("waits"))
     (row,) = outcome.metrics
@@ -102,7 +101,6 @@ def test_the_seed_decides_the_order_the_ids_and_the_draws(tmp_path):
         assert [row[key] for row in first] != [row[key] for row in other]
 
 
-@pytest.mark.cold_starts
 def test_seeded_blocks_wait_side_by_side_and_keep_their_draws():
     outcome = run(experiment("draws_between_waits", 3))
     assert (outcome.seconds, len(outcome.metrics), outcome.warnings) == (21, 3, [])
@@ -135,7 +133,6 @@ def test_a_pool_of_threads_and_a_pipe_follow_the_clock():
     assert (row["polls"], row["now"]) == ([False, False, True], 4 * DAY_S)
 
 
-@pytest.mark.cold_starts
 def test_a_lock_has_the_type_that_made_it():
     assert metrics("checks_the_type_of_a_lock")[0]["is_lock"]
 

@@ -1,0 +1,62 @@
+"""A pytest plugin that spares the tests most searches for garbage, and still limits their memory.
+
+A process holds the objects of torch and of thousands of tests, so one full search takes seconds.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+from collections.abc import Generator
+
+import psutil
+import pytest
+
+from roleml.shared.allocator import return_freed_memory
+from tests.warm.server import GC_THRESHOLDS
+
+#: After the process has grown by this much, the next test file begins with a full search.
+GROWTH_BYTES = 500_000_000
+
+_BYTES_AFTER_SEARCH = pytest.StashKey[int]()
+
+
+def used_bytes() -> int:
+    return psutil.Process().memory_info().rss
+
+
+def collect_all_garbage() -> None:
+    gc.unfreeze()
+    gc.collect()
+    return_freed_memory()
+
+
+def pytest_configure() -> None:
+    gc.set_threshold(*GC_THRESHOLDS)
+    atexit.register(gc.freeze)  # Python searches once more at its end
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Collect no garbage meanwhile. Imports leave little, and the search takes a quarter of the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _freeze_earlier_objects(pytestconfig: pytest.Config) -> None:
+    """Let `gc.collect` search only the objects of this test file."""
+    earlier_bytes = pytestconfig.stash.setdefault(_BYTES_AFTER_SEARCH, used_bytes())
+    if used_bytes() > earlier_bytes + GROWTH_BYTES:
+        collect_all_garbage()
+        pytestconfig.stash[_BYTES_AFTER_SEARCH] = used_bytes()
+    gc.freeze()
+
+
+def pytest_sessionfinish() -> None:
+    """Search all objects once for unclosed files. pytest's own five searches then take no time."""
+    collect_all_garbage()
+    gc.freeze()
