@@ -27,7 +27,8 @@ ERROR_LINES = 12
 ONE_TRY_WORDS = re.compile(
     "privacy|private|secure|secret|noise|noisy|epsilon|budget|min_count|site_rules|password|permission"
     "|start_order|order_of_start|any_order|every_order"
-    "|reconnect|connection_loss|recovery|restart|outlast"
+    "|reconnect|connection_loss|recovery|restart|outlast",
+    re.IGNORECASE,
 )
 
 _HAS_STARTED_A_PROGRAM = pytest.StashKey[bool]()
@@ -158,7 +159,13 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, int, int]:
     config.pluginmanager.register(first_try)
     exit_code = yield
     tests = first_try.tests_to_repeat()
-    if exit_code != pytest.ExitCode.TESTS_FAILED or not tests:
+    if exit_code != pytest.ExitCode.TESTS_FAILED:
+        return exit_code
+    if not tests:
+        print(
+            f"No test gets a second try. That needs a complete run with at most {MOST_FAILURES} failed "
+            "system tests, and tests/second_try.py excludes some subjects."
+        )
         return exit_code
     has_passed = {test: passes_alone(test, config) for test in tests}
     print_summary(first_try.failures, has_passed)

@@ -75,7 +75,7 @@ def test_code_and_the_protected_subjects_get_one_try_and_fail_the_run(run_pytest
         "code": [],
         "marked": ["system", "one_try('the order of starting')"],
         "property": ["system", "hypothesis"],
-        "secure_sum": ["system"],
+        "SecureSum": ["system"],
         "reconnection": ["system"],
     }
     tests = [source_of_test(name, *marks[name]) for name in marks]

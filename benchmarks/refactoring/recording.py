@@ -101,7 +101,7 @@ def record_training(options: Options) -> Values:
     values = flatten(run.metrics, "rounds") | flatten(run.result, "result")
     values |= flatten(run.contributions, "contributions")
     for caveat in getattr(run, "caveats", ()):  # earlier releases have none
-        values[f"caveats/{caveat.kind.value}"] = repr((caveat.names, caveat.sites))
+        values[f"caveats/{caveat.kind.value}"] = f"for the names {caveat.names} and the sites {caveat.sites}"
     if options.get("clock") != "virtual":
         values = {path: value for path, value in values.items() if not path.endswith("seconds")}
     config = read_config(run.folder)

@@ -67,14 +67,15 @@ def describe_changed_values(before: Values, after: Values) -> dict[str, str]:
     }
 
 
-def format_differences(differences: Differences) -> list[str]:
+def format_differences(differences: Differences, *, shows_all: bool = False) -> list[str]:
     """Return lines with the name of each run, its first differences, and where the others are."""
     lines = []
     for name, changes in differences.items():
         paths = list(changes)
+        shown = len(paths) if shows_all else DIFFERENCES_SHOWN_PER_RUN
         lines.append(name)
-        lines += [f"  {path}: {changes[path]}" for path in paths[:DIFFERENCES_SHOWN_PER_RUN]]
-        if others := paths[DIFFERENCES_SHOWN_PER_RUN:]:
+        lines += [f"  {path}: {changes[path]}" for path in paths[:shown]]
+        if others := paths[shown:]:
             sections = dict.fromkeys(path.partition("/")[0] for path in others)
             lines.append(f"  and {len(others)} more, in {', '.join(sections)}")
     return lines

@@ -45,14 +45,14 @@ def record_file(file: Path, patterns: Sequence[str], hosting: str) -> None:
     file.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")
 
 
-def compare_files(before_file: Path, after_file: Path) -> int:
+def compare_files(before_file: Path, after_file: Path, *, shows_all: bool = False) -> int:
     """Print the differences between two records. Return the exit code, which is 1 if there are any."""
     from records import find_differences, format_differences
 
     before = json.loads(before_file.read_text(encoding="utf-8"))
     after = json.loads(after_file.read_text(encoding="utf-8"))
     differences = find_differences(before, after)
-    for line in format_differences(differences):
+    for line in format_differences(differences, shows_all=shows_all):
         print(line)
     print(f"{len(differences)} of {len(before | after)} runs differ")
     return 1 if differences else 0
@@ -70,10 +70,11 @@ def main(command_line: list[str] | None = None) -> int:
     comparing = commands.add_parser("compare", help="list the differences; exit with 1 if there are any")
     comparing.add_argument("before", type=Path)
     comparing.add_argument("after", type=Path)
+    comparing.add_argument("--all", action="store_true", help="list every difference of each run")
     arguments = parser.parse_args(command_line)
 
     if arguments.command == "compare":
-        return compare_files(arguments.before, arguments.after)
+        return compare_files(arguments.before, arguments.after, shows_all=arguments.all)
     record_file(arguments.file, arguments.only or ["*"], arguments.hosting)
     return 0
 

@@ -119,6 +119,14 @@ def test_the_checkout_in_pythonpath_is_recorded_instead_of_the_current_one(tmp_p
     assert done.stderr.endswith("the other roleml\n")
 
 
+def test_all_differences_are_listed_on_request(same_results: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    for file in ("before", "after"):
+        Path(file).write_text(json.dumps({"run": dict.fromkeys("abcdefg", file)}))
+    for options, count in (([], 5), (["--all"], 7)):
+        assert same_results.main(["compare", "before", "after", *options]) == 1
+        assert capsys.readouterr().out.count("before -> after") == count
+
+
 def test_a_pattern_that_matches_no_run_is_refused(same_results: Any) -> None:
     with pytest.raises(SystemExit, match=r"no run matches 'forest/\*'; the runs are .*trees/bagging"):
         same_results.main(["record", "record.json", "--only", "forest/*"])

@@ -66,8 +66,10 @@ def test_only_the_accepted_values_differ(package_of, tmp_path, part):
     accepted = rules.ACCEPTED if COMMIT == LAST_RELEASE else []
     if lines := rules.report_unaccepted(differences, after.keys(), accepted):
         title = f"the results differ from those of {COMMIT}; the records and logs are in {tmp_path}"
-        advice = f"If a released value was wrong, add it and its test to {rules.__file__}."
-        pytest.fail("\n".join([title, *lines, advice]), pytrace=False)
+        lines.append("To see each difference, give both records to `same_results.py compare --all`.")
+        if COMMIT == LAST_RELEASE:
+            lines.append(f"If a released value was wrong, add it and its test to {rules.__file__}.")
+        pytest.fail("\n".join([title, *lines]), pytrace=False)
 
 
 def test_each_run_is_in_exactly_one_part():
