@@ -14,7 +14,7 @@
 #
 # All targets install the versions in constraints.txt. `make update` updates them.
 #
-# The times of `unit`, `test-code` and `test-system` are those of two cores of a Xeon with 2 GHz, after the installation.
+# The times of `unit`, `check` and `test` are those of two cores, after the installation. The last two had Debian's Python.
 
 PYTHON   ?= python3
 VENV     ?= .venv
@@ -50,10 +50,10 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 	  --cold-starts $(TESTS) $(ARGS)
 
 # tests/conftest.py says which tests have the mark `system`.
-test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch (27 minutes)
+test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
 
-test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser (45 minutes)
+test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
@@ -66,11 +66,11 @@ wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit
 endef
 
 # tests/durations.py chooses the tests.
-check: $(VENV)/.dev broker browser ## before a push: lint, the light test files, and the key tests of the others
+check: $(VENV)/.dev broker browser ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
 	$(call lint_and_test,--check)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-test: $(VENV)/.dev broker browser ## test-code, test-system and lint (about their sum)
+test: $(VENV)/.dev broker browser ## test-code, test-system and lint (an hour)
 	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
