@@ -5,7 +5,6 @@ A process holds the objects of torch and of thousands of tests, so one full sear
 
 from __future__ import annotations
 
-import atexit
 import gc
 from collections.abc import Generator
 
@@ -33,7 +32,6 @@ def collect_all_garbage() -> None:
 
 def pytest_configure() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
-    atexit.register(gc.freeze)  # Python searches once more at its end
 
 
 @pytest.hookimpl(wrapper=True)
@@ -57,6 +55,6 @@ def _freeze_earlier_objects(pytestconfig: pytest.Config) -> None:
 
 
 def pytest_sessionfinish() -> None:
-    """Search all objects once for unclosed files. pytest's own five searches then take no time."""
+    """Search all objects once for unclosed files. The last searches of pytest and Python are then quick."""
     collect_all_garbage()
     gc.freeze()

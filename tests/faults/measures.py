@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import gc
 import statistics
 import sys
@@ -16,6 +14,7 @@ from pathlib import Path
 from types import FunctionType, MethodType
 from typing import Any
 
+from roleml.shared.allocator import return_freed_memory
 from tests.broker.console import ConsoleError
 from tests.broker.node import Node
 
@@ -120,8 +119,7 @@ def tables(*roots: object) -> dict[str, int]:
 def give_back() -> None:
     """Collect garbage, and return free memory from the allocator to the system."""
     gc.collect()
-    with contextlib.suppress(OSError, AttributeError):  # glibc only
-        ctypes.CDLL("libc.so.6").malloc_trim(0)
+    return_freed_memory()
 
 
 def _count(roots: Sequence[object]) -> Counter[str]:

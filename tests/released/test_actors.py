@@ -115,7 +115,7 @@ def test_an_earlier_client_trains_and_does_not_end_the_checks_of_answers(run, ve
 
 
 def test_a_run_goes_on_without_a_client_of_the_first_release(run):
-    """That release has another layout of queues, so its actors count as offline."""
+    """Actors of the first release count as offline, because their queues have another layout."""
     assert run(None, [(EARLIER_CLIENTS[0], "Model"), (None, "Model")], min_clients=1) == (2 * 2, 2 * 20)
 
 
