@@ -118,6 +118,7 @@ RML-B017 handlers
 RML-B018 clock
 RML-B019 certificate
 RML-B020 hub
+RML-B021 run
 """
 
 # Internal errors, which are always caught.

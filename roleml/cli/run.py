@@ -62,7 +62,7 @@ def register(commands: Any) -> None:
         "--ready-file",
         metavar="FILE",
         type=Path,
-        help="file for health checks: it exists while all roles have started and the actor is connected",
+        help="file for health checks: it exists while the actor is ready and connected, unless run() fails",
     )
     parser.add_argument(
         "--exit-when-done",

@@ -150,7 +150,7 @@ def start(actor: BaseActor, signals: StopSignals) -> None:
 def until_stopped(actor: BaseActor, signals: StopSignals, ready_file: Path | None = None) -> None:
     """Start the actor, maintain the ready file, and return when the actor was stopped from elsewhere."""
     start(actor, signals)
-    with present_while(actor.is_connected, ready_file):
+    with _present_while_healthy(actor, ready_file):
         actor.wait()
 
 
@@ -173,10 +173,16 @@ def until_done(actor: BaseActor, signals: StopSignals, ready_file: Path | None =
             f"--exit-when-done: actor {actor.profile.name} has no Runnable role, so it would never be done"
         )
     start(actor, signals)
-    with present_while(actor.is_connected, ready_file):
+    with _present_while_healthy(actor, ready_file):
         done.wait()  # also ends if the actor is stopped from elsewhere, because its roles then return
     if outcome:
         raise RunFailedError(outcome)
+
+
+def _present_while_healthy(actor: BaseActor, file: Path | None) -> contextlib.AbstractContextManager[None]:
+    from roleml.core.actor.actor import is_healthy
+
+    return present_while(lambda: is_healthy(actor), file)
 
 
 def when_all_returned(actor: BaseActor, then: Callable[[dict[str, BaseException]], object]) -> int:

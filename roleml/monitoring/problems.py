@@ -11,6 +11,7 @@ import roleml
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
+from roleml.shared.printable import printable
 from roleml.shared.units import counted
 
 #: A handler is slow after this multiple of its mean duration.
@@ -41,6 +42,14 @@ class Running(NamedTuple):
 
 def problems(survey: Survey) -> Iterator[Finding]:
     """Yield each problem with its remedy."""
+    for (actor, role), error in run_errors(survey).items():
+        if error is not None:
+            yield Finding(
+                "warning",
+                "run",
+                f"run() of {actor}/{role} has failed: {printable(error)}",
+                f"fix the cause, which the log of {actor} shows with a traceback, and restart that actor",
+            )
     for (actor, role), number in tasks_without_role(survey).items():
         if number != 0:
             backlog = "an unknown number of tasks" if number is None else counted(number, "task")
@@ -76,6 +85,16 @@ def problems(survey: Survey) -> Iterator[Finding]:
         if sight.unreadable is not None:
             yield Finding("warning", "version skew", sight.unreadable, f"update RoleML for {sight.name}")
     yield from _ending_certificates(certificates(survey))
+
+
+def run_errors(survey: Survey) -> dict[tuple[str, str], str | None]:
+    """Return the error of each `Runnable` role, by actor and role; None if its run() has not failed."""
+    return {
+        (actor, name): role["run"]["error"]
+        for actor, report in survey.reports.items()
+        for name, role in report["roles"].items()
+        if role.get("run")
+    }
 
 
 def tasks_without_role(survey: Survey) -> dict[tuple[str, str], int | None]:

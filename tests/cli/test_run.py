@@ -308,6 +308,23 @@ def test_a_file_is_created_when_the_actor_is_ready(folder: Path) -> None:
     assert not ready.exists()
 
 
+def test_the_ready_file_is_removed_when_run_fails(folder: Path) -> None:
+    (folder / "late.py").write_text(
+        "import os, time, roleml.essentials as rml\n"
+        "class Failing(rml.Role, rml.Runnable):\n"
+        "    def run(self):\n"
+        "        while not os.path.exists('ready'):\n"
+        "            time.sleep(0.01)\n"
+        "        raise ValueError('no data')\n"
+    )
+    (folder / "a.yaml").write_text("{name: a, roles: {job: late.Failing}}")
+    with Program(folder, "roleml", "run", "a.yaml", "--ready-file", "ready") as program:
+        program.line_with("run() of a/job failed")
+        wait_until(lambda: not (folder / "ready").exists(), 60.0)
+        program.terminate()
+        assert program.end() == 143, program.text
+
+
 @pytest.mark.one_try("reconnection")
 def test_the_ready_file_exists_only_while_the_actor_is_connected(
     folder: Path, broker_double: BrokerDouble

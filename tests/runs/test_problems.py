@@ -17,6 +17,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.cli.main import main
+from roleml.core.actor.actor import is_healthy
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.diagnosis import silent_actors
 from roleml.monitoring.problems import DAY_S, problems
@@ -46,7 +47,7 @@ class Device:
 
     def __init__(self, actors: Actors) -> None:
         self.worker, self.probe = Worker(), Probe()
-        actor = actors.start("device", {"worker": self.worker})
+        actor = self.actor = actors.start("device", {"worker": self.worker})
         self.asking = actors.start("asking", {"probe": self.probe})
         self.real_report = actor.report
         self.report, self.ahead_s = actor.report(), 0.0
@@ -102,6 +103,28 @@ def test_each_alarm_has_a_metric(short_of: list[str], strict: Strict) -> None:
     assert strict(survey)[0] == len(short_of)
     for resource in ("memory", "disk"):
         assert value(exposed(survey), "roleml_broker_alarm", resource=resource) == (resource in short_of)
+
+
+@pytest.mark.parametrize("error", [None, "ValueError: no data"])
+def test_a_failed_run_is_a_problem(device: Device, strict: Strict, error: str | None) -> None:
+    class Job(rml.Role, rml.Runnable):
+        def run(self) -> None:
+            if error:
+                raise ValueError("no data")
+
+    actor, failed = device.actor, error is not None
+    actor.add_role("job", Job())
+    actor.start_role("job")
+    wait_until(lambda: not device.real_report()["roles"]["job"]["run"]["running"])
+    device.report = device.real_report()
+    survey = device.survey()
+    code, warnings = strict(survey)
+    assert (code, warnings[:1]) == (failed, [f"run() of device/job has failed: {error}"] * failed)
+    assert codes(survey) == ["RML-B021"] * failed
+    assert value(exposed(survey), "roleml_run_failed", actor="device", role="job") == failed
+    assert is_healthy(actor) != failed
+    actor.stop_role("job")
+    assert is_healthy(actor)
 
 
 def test_tasks_for_a_missing_role_are_a_problem(device: Device, strict: Strict) -> None:

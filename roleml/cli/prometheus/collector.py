@@ -19,7 +19,13 @@ from prometheus_client.registry import Collector
 from roleml.cli.observer import is_default_name
 from roleml.core.actor.handler_stats import BUCKETS_S
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.monitoring.problems import certificates, running_handlers, tasks_without_role, version_of
+from roleml.monitoring.problems import (
+    certificates,
+    run_errors,
+    running_handlers,
+    tasks_without_role,
+    version_of,
+)
 from roleml.monitoring.survey import Survey, Surveyor
 
 logger = logging.getLogger("roleml.cli")
@@ -202,6 +208,11 @@ def _of_problems(survey: Survey) -> Iterator[Metric]:
     for labels, number in tasks_without_role(survey).items():
         if number is not None:
             orphaned.add_metric(labels, number)
+    failed = GaugeMetricFamily(
+        "roleml_run_failed", "1 if run() of the role has failed.", labels=["actor", "role"]
+    )
+    for labels, error in run_errors(survey).items():
+        failed.add_metric(labels, error is not None)
     of_channel = ["actor", "role", "channel"]
     age = GaugeMetricFamily(
         "roleml_handler_running_seconds", "Age of the oldest running handler.", labels=of_channel
@@ -232,4 +243,4 @@ def _of_problems(survey: Survey) -> Iterator[Metric]:
     )
     for holder, end in certificates(survey).items():
         left.add_metric([holder], end - time.time())
-    yield from (orphaned, age, slow, clock, differs, left)
+    yield from (orphaned, failed, age, slow, clock, differs, left)

@@ -600,6 +600,11 @@ def require_written(failures: Iterable[str]) -> None:
         raise OSError(found[0] + (f" (and {len(found) - 1} more elements)" if found[1:] else ""))
 
 
+def is_healthy(actor: BaseActor) -> bool:
+    """Return True if an actor is connected, and hosts no role whose ``run()`` has failed. Never waits."""
+    return actor.is_connected() and not actor._parts.runnables.any_failed()
+
+
 def is_stopping(host: object) -> bool:
     """Return True if a role's host is an actor that has begun to stop, so the role should begin no work."""
     return isinstance(host, BaseActor) and host._stopping

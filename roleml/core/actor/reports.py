@@ -240,6 +240,13 @@ _ROLE = {
     "tasks": _list(_text),
     "events": _mapping(_number),
 }
+_RUN = _or_none(_record(error=_or_none(_text)))
+
+
+def _role(value: Any) -> bool:
+    return _record(**_ROLE)(value) and _RUN(value.get("run"))
+
+
 #: The fields of a report, as `Reports.make` writes them.
 _FIELDS = {
     "actor": _text,
@@ -248,7 +255,7 @@ _FIELDS = {
     "pid": _number,
     "up_s": _number,
     "log_remote": _number,
-    "roles": _mapping(_record(**_ROLE)),
+    "roles": _mapping(_role),
     "relationships": _mapping(_list(_text)),
     "subscriptions": _list(_record(role=_text, source=_text, channel=_text)),
     "calls": _list(_record(role=_text, target=_text, channel=_text, number=_number)),

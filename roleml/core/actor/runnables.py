@@ -76,6 +76,10 @@ class Runnables:
         running = name not in self._ended
         return {"running": running, "stops": _has_stop(role), "error": self._ended.get(name)}
 
+    def any_failed(self) -> bool:
+        """Return True if run() has failed in a role that is still hosted."""
+        return any(self._ended.get(name) for name in list(self._threads))
+
     def runs_here(self) -> bool:
         """Return True if the calling thread runs a role of this actor."""
         return any(thread is threading.current_thread() for _, thread in list(self._threads.values()))

@@ -42,6 +42,7 @@ CODES = {
     "clock": "RML-B018",
     "certificate": "RML-B019",
     "hub": "RML-B020",
+    "run": "RML-B021",
 }
 
 
