@@ -16,6 +16,8 @@ from roleml.shared.accounting.notes import Note
 
 #: ``(actor, endpoint)``; core puts role names in the place of endpoints
 Address = tuple[str, str]
+#: The process mark of a role that continues from a checkpoint. Other marks are larger, and random.
+RESTORED = 1
 
 
 class Kind(Enum):
@@ -53,6 +55,8 @@ class Envelope(NamedTuple):
     message that needs one. ``trace`` is the ``traceparent`` of W3C Trace Context, if calls are traced.
     ``key`` is the caller's name for a task: tasks with the same caller, target, channel and key are one.
     ``note`` is for accounting.
+
+    In an answer, ``sequence`` is a process mark, by which the caller notices a restart, or 0 for none.
     """
 
     kind: Kind

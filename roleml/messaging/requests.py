@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
-from roleml.messaging.envelope import Address, Envelope, Kind
+from roleml.messaging.envelope import RESTORED, Address, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
 from roleml.shared.accounting.scopes import Call
 from roleml.shared.deadline import Deadline
@@ -23,6 +23,8 @@ logger = logging.getLogger("roleml.messaging")
 _PHASES = ("not answered yet", "stored by the broker until its actor takes it", "running", "done")
 #: Most answers arrive within this time. Only a longer wait needs a schedule of reports.
 BRIEF_S = 1.0
+#: The number of targets whose process marks are remembered.
+MOST_MARKS = 10_000
 
 
 class Pending:
@@ -35,7 +37,7 @@ class Pending:
     __slots__ = (
         "_callbacks", "_error", "_lock", "_settled", "_state", "_taken", "_value", "_waiters",
         "accepted", "call", "caller", "channel", "forsaken", "id", "key", "kind", "returned", "since",
-        "source", "target", "work",
+        "source", "spans_restart", "target", "work",
     )  # fmt: skip
 
     WAITING, KEPT, ACCEPTED, DONE = range(4)
@@ -56,6 +58,8 @@ class Pending:
         self.returned = False
         #: true if it failed only because the sender no longer waits for it
         self.forsaken = False
+        #: true if it was sent before the sender knew that its target had restarted without its state
+        self.spans_restart = False
         #: the task whose handler sent it, if any; this request is cancelled with it
         self.caller = current_cancellation.get() if kind is not Kind.CONTROL else None
         #: the cancellation of a task that runs in this actor
@@ -209,6 +213,8 @@ class Requests:
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
         self._kept: dict[tuple[Address, Address], Pending] = {}
+        #: by target: the process mark of its last answer
+        self._process_marks: dict[Address, int] = {}
 
     def all(self) -> list[Pending]:
         """Return all of them, the oldest first."""
@@ -255,16 +261,39 @@ class Requests:
         """Return the request of an answer. A ``RESULT`` removes it; ``ACCEPTED`` does not.
 
         Returns ``None`` if the request is unknown, or if the answer is not from its target.
+        Warns if the result of a task comes from a process that has lost the effects of earlier calls.
         """
         with self._lock:
             pending = self._pending.get(answer.id)
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
+            mark = answer.sequence
+            if mark and mark != self._process_marks.get(pending.target):
+                self._record_process(pending.target, mark)
             if answer.kind is Kind.RESULT:
                 del self._pending[answer.id]
             if self._kept:
                 self._take(pending)
-            return pending
+        if pending.spans_restart and mark and pending.kind is Kind.TASK and answer.kind is Kind.RESULT:
+            logger.warning(
+                "the task %s of %s was answered by a new process that has restored no state, so the effects "
+                "of earlier calls are lost, and the result may be wrong. Send the task all that it needs and "
+                "declare it with self_contained=True, or let the role resume from checkpoints",
+                pending,
+                "/".join(pending.source),
+            )
+        return pending
+
+    def _record_process(self, target: Address, mark: int) -> None:
+        """Record the new process mark of a target, and flag the requests that were meant for the old one."""
+        has_restarted = self._process_marks.pop(target, None) is not None
+        if has_restarted and mark != RESTORED:
+            for pending in self._pending.values():
+                if pending.target == target:
+                    pending.spans_restart = True
+        self._process_marks[target] = mark
+        if len(self._process_marks) > MOST_MARKS:
+            del self._process_marks[next(iter(self._process_marks))]
 
     def returned(self, request_id: str) -> bool:
         """Record that the request was returned. Return false if it is not in the table."""

@@ -88,6 +88,8 @@ class Server:
         self.describe: Describe = _describe_plainly
         self.pace: Pace | None = None
         self.tracing: Tracing | None = None
+        #: by endpoint, then by kind and channel: the process mark of its answers
+        self.process_marks: dict[str, dict[tuple[Kind, str], int]] = {}
         self._tasks = Tasks()
         self._lock = threading.Lock()
         self._unanswered = 0
@@ -264,7 +266,9 @@ class Server:
             note = self._account.note_for_reply(serving, nbytes)
         elif to.note is not None and to.note.purpose:
             note = Note(to.note.purpose)
-        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, 0, answer, "", "", "", note)
+        marks = self.process_marks.get(to.target[1])
+        mark = marks.get((to.kind, to.channel), 0) if marks else 0
+        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", "", note)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

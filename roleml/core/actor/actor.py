@@ -241,7 +241,8 @@ class BaseActor:
     def _role_starting(self, name: str, old: Status) -> None:
         with self.ctx.activate():
             self._parts.elements.apply_defaults(name)
-            self._parts.checkpoints.restore(name)
+            restored = self._parts.checkpoints.restore(name)
+            self._parts.calls.mark_answers(name, restored=restored)
             self._parts.members.start(name)
 
     def _role_ready(self, name: str, old: Status) -> None:

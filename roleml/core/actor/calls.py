@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 import time
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
@@ -30,7 +31,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
 from roleml.core.status import ExecutionTicket, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import Address, Kind
+from roleml.messaging.envelope import RESTORED, Address, Kind
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
@@ -140,6 +141,7 @@ class Calls:
         #: calling role and channel, as the role names them -> their standard forms
         self._origins: dict[tuple[str, str], tuple[RoleInstanceID, str]] = {}
         self._kept_payloads: dict[str, KeptPayload] = {}
+        self._process_mark = random.SystemRandom().randrange(RESTORED + 1, 2**31)  # a 32-bit header
         self._starting = True
         self._leaving = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
@@ -153,6 +155,19 @@ class Calls:
         """Serve a role: for everybody, or only for ``callers``, this actor and its managers."""
         self._roles[name] = _Served(role, self.address(name), self._statuses.ctrl(name), callers)
         self._mailbox.transport.bind(name, type(role).services, type(role).tasks)
+
+    def mark_answers(self, name: str, *, restored: bool) -> None:
+        """Let callers notice the restarts of a role, if it has tasks that may depend on earlier calls."""
+        cls = type(self._roles[name].role)
+        tasks = [
+            (Kind.TASK, channel)
+            for channel, method in cls.tasks.items()
+            if not _is_self_contained(getattr(cls, method))
+        ]
+        if tasks:
+            services = [(Kind.SERVICE, channel) for channel in cls.services]
+            mark = RESTORED if restored else self._process_mark
+            self._mailbox.server.process_marks[name] = dict.fromkeys([*tasks, *services], mark)
 
     def started(self) -> None:
         """Note that all initial roles exist: from now on, a missing role is an error of the caller."""
@@ -170,6 +185,7 @@ class Calls:
         """Stop serving the role. With ``keep_tasks``, its tasks stay queued until the actor is back."""
         self._roles.pop(name, None)
         self._kept_payloads.pop(name, None)
+        self._mailbox.server.process_marks.pop(name, None)
         self._origins.clear()
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 
@@ -406,6 +422,11 @@ class Calls:
     ) -> Any:
         with ticket:
             return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
+
+
+def _is_self_contained(handler: MessageHandler) -> bool:
+    declaration: HandlerProperties | None = getattr(handler, MARK, None)
+    return declaration is not None and declaration.self_contained
 
 
 def find_handler(role: Role, channel: str, kind: str) -> MessageHandler:

@@ -148,8 +148,8 @@ class Checkpoints:
         with self._lock:
             self._closed = True
 
-    def restore(self, name: str) -> None:
-        """Restore the state of a role that is about to start, and of its elements.
+    def restore(self, name: str) -> bool:
+        """Restore the state of a role that is about to start, and of its elements. False if none is saved.
 
         Raises:
             CheckpointError: the role or an element cannot load its state.
@@ -158,7 +158,7 @@ class Checkpoints:
             self._unsaved.watch(name, self._roles[name])
         part = self._waiting.get(name)
         if part is None:
-            return
+            return False
         for element_name, state in part["elements"].items():
             element = self._elements.find(name, element_name)
             if element is None:
@@ -180,6 +180,7 @@ class Checkpoints:
         with rng_state.exclusive():  # another actor of this process may be drawing its seeded numbers
             rng_state.restore(self._random)
         logger.info("role %s continues from the checkpoint", name)
+        return "state" in part or bool(part["elements"])
 
     def _load(self, what: str, target: Stateful, state: Any) -> None:
         try:

@@ -43,6 +43,7 @@ class HandlerProperties:
     checkpoint: bool = False
     #: the method behind an expanded handler
     expanded: Callable[..., Any] | None = field(default=None, compare=False)
+    self_contained: bool = False
 
     @functools.cached_property
     def parameters(self) -> frozenset[str] | None:
@@ -176,17 +177,26 @@ def _expanding(method: Handler, accepted: frozenset[str] | None = None) -> Handl
 
 class _ChannelDecorator(HandlerDecorator):
     def __init__(
-        self, type: ChannelType, channel_name: str | None, *, expand: bool, checkpoint: bool
+        self,
+        type: ChannelType,
+        channel_name: str | None,
+        *,
+        expand: bool,
+        checkpoint: bool,
+        self_contained: bool = False,
     ) -> None:
         super().__init__(expand=expand)
         self.type = type
         self.channel_name = channel_name
         self.checkpoint = checkpoint
+        self.self_contained = self_contained
 
     def _mark(self, handler: Handler) -> Handler:
         name = to_standardized_name(self.channel_name or handler.__name__)
         method = getattr(handler, "__wrapped__", None) if self.expand else None
-        setattr(handler, MARK, HandlerProperties(self.type, name, self.checkpoint, method))
+        setattr(
+            handler, MARK, HandlerProperties(self.type, name, self.checkpoint, method, self.self_contained)
+        )
         return handler
 
 
@@ -196,12 +206,15 @@ def _declare(
     name: str | None,
     expand: bool,
     checkpoint: bool,
+    self_contained: bool = False,
 ) -> Any:
     if callable(channel_name):
         return _ChannelDecorator(type, None, expand=False, checkpoint=False)(channel_name)
     if channel_name is not None and name is not None:
         raise TypeError(f"the channel has two names, {channel_name!r} and {name!r}; give one")
-    return _ChannelDecorator(type, channel_name or name, expand=expand, checkpoint=checkpoint)
+    return _ChannelDecorator(
+        type, channel_name or name, expand=expand, checkpoint=checkpoint, self_contained=self_contained
+    )
 
 
 @overload
@@ -241,6 +254,7 @@ def Task(
     name: str | None = None,
     expand: bool = False,
     checkpoint: bool = False,
+    self_contained: bool = False,
 ) -> HandlerDecorator: ...
 def Task(  # noqa: N802
     channel_name: str | Callable[..., Any] | None = None,
@@ -248,14 +262,18 @@ def Task(  # noqa: N802
     name: str | None = None,
     expand: bool = False,
     checkpoint: bool = False,
+    self_contained: bool = False,
 ) -> Any:
     """Declare a task: an asynchronous call, whose caller gets a
     :class:`~roleml.core.role.types.TaskInvocation` as soon as the call is accepted.
 
     Otherwise like :func:`Service`. A checkpoint includes the result. If the task is redelivered, to this
     process or to a later one that resumes, it does not run again.
+
+    The caller logs a warning if the role has restarted without its state before it answers. With
+    `self_contained=True`, the task does not depend on earlier calls, so there is no such warning.
     """
-    return _declare(ChannelType.TASK, channel_name, name, expand, checkpoint)
+    return _declare(ChannelType.TASK, channel_name, name, expand, checkpoint, self_contained)
 
 
 class EventHandler(HandlerDecorator):
