@@ -185,7 +185,7 @@ class NativeRole(Role):
     # roles
 
     @_managers_only
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def assign_role(self, _: RoleInstanceID, name: str, spec: Any) -> None:
         self._refuse_for_myself(name)
         cls = self._actor.install_role(name, spec)
@@ -193,7 +193,7 @@ class NativeRole(Role):
         self._report(self.role_assigned, name=name, cls=cls.__name__)
 
     @_managers_only
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def terminate_role(self, _: RoleInstanceID, name: str) -> None:
         self._refuse_for_myself(name)
         self._actor.stop_role(name)
@@ -208,7 +208,7 @@ class NativeRole(Role):
         return bool(self._deployed)
 
     @_managers_only
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def end_deployment(self, caller: RoleInstanceID) -> None:
         """Remove the roles and relationships that managers have deployed, and what these roles have saved."""
         for name in reversed(self._deployed.roles):
@@ -219,7 +219,7 @@ class NativeRole(Role):
         self._deployed.roles.clear()
 
     @_managers_only
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def change_role_status(self, _: RoleInstanceID, name: str, status: Status | int | str) -> None:
         self._refuse_for_myself(name)
         wanted = _status_of(status)

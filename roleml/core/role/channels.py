@@ -271,7 +271,8 @@ def Task(  # noqa: N802
     process or to a later one that resumes, it does not run again.
 
     The caller logs a warning if the role has restarted without its state before it answers. With
-    `self_contained=True`, the task does not depend on earlier calls, so there is no such warning.
+    `self_contained=True`, there is no such warning: the task does not depend on earlier calls, or deals with
+    their loss itself.
     """
     return _declare(ChannelType.TASK, channel_name, name, expand, checkpoint, self_contained)
 

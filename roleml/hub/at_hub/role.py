@@ -239,7 +239,7 @@ class Hub(Role, Runnable):
 
     # for users; the broker stores their tasks while the hub is offline
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def submit(self, caller: RoleInstanceID, packed: bytes) -> int:
         """Queue a run, and return its number once it is stored."""
         try:
@@ -273,7 +273,7 @@ class Hub(Role, Runnable):
         self._store_now()
         return number
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def stop_run(self, caller: RoleInstanceID, number: int) -> int:
         """End a run, unless it has ended, and return its number."""
         with self._as_user(caller, number) as visible:

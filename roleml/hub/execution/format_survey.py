@@ -52,7 +52,7 @@ class FormatDescriber(TermClient):
     def compute_terms(self) -> Terms:
         return label_terms(self._label_counts)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def describe_format(self, _: RoleInstanceID, labels: list[str]) -> dict[str, Any]:
         """Return the fields of a `SampleFormat`, given the `labels` of all sites."""
         with self._lock:
@@ -155,7 +155,7 @@ class FormatCollector(TermServer):
     def __init__(self, updates: Sequence[Any] = ()) -> None:
         super().__init__(updates, at_least=1)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return `{"formats": ...}`, with the answer of each site by its name."""
         with self.running():

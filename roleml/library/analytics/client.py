@@ -38,13 +38,13 @@ class TableClient(Summand):
         self.require(question in questions, f"{self.id} cannot answer the question {question!r}")
         return questions[question](**details)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def describe(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the name of the table, the kinds of its columns, and its target."""
         with self.lock:
             return self.dataset().describe()
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def answer(self, caller: RoleInstanceID, question: str, secure: bool, details: Mapping[str, Any]) -> Any:
         """Return this client's part of a sum. With `secure`, hold it, and return the receipt."""
         if not secure:

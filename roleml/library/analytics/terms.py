@@ -45,13 +45,13 @@ class TermClient(Summand):
         """Return the settings on which the terms depend. Clients with signing keys compare them."""
         raise NotImplementedError
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def prepare(self, _: RoleInstanceID) -> bool:
         """Compute and keep the terms. Return True if they may only leave in a secure sum."""
         self._cached_terms()
         return self._needs_secure_sum()
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def answer(self, caller: RoleInstanceID, secure: bool) -> Any:
         """Return this client's terms. With `secure`, return a receipt for a secure sum."""
         if not secure:

@@ -187,7 +187,7 @@ class ActivePeer(BasePeer):
 
     # for the neighbours
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def deliver(self, caller: RoleInstanceID, update: Any, **details: Any) -> None:
         """Keep a neighbour's model for the next turn."""
         with self._changed:
@@ -226,7 +226,7 @@ class ActivePeer(BasePeer):
 
     # for the observer
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def report_turns(
         self,
         observer: RoleInstanceID,
@@ -266,7 +266,7 @@ class ActivePeer(BasePeer):
             scope.has_trained = True  # the run's account shows this wait as the peer's training
         return self._totals
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def stop_turns(self, _: RoleInstanceID) -> Mapping[str, Any]:
         """Cancel the current turn, and take no further one until the observer asks for a report.
 
@@ -280,7 +280,7 @@ class ActivePeer(BasePeer):
             turn.cancel()
         return self._answer or dict(self._totals["answer"])
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def show_model(self, _: RoleInstanceID, run: str) -> dict[str, Any]:
         """Give the observer the own model to measure it, with the totals that have led to it."""
         shown = super().show_model(_, run)

@@ -104,7 +104,7 @@ class BaseAggregator(Role):
     def on_aggregator(self, member: RoleInstanceID, change: MemberChange) -> None:
         self.pool.record(member, change)
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def train2(
         self,
         caller: RoleInstanceID,

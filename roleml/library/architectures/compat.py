@@ -26,7 +26,7 @@ from roleml.library.rounds.round import Round
 class CompatiblePeer(ActivePeer):
     """The channels of a peer that earlier releases call."""
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def take_turn(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Take a single turn, and answer with the model."""
         self.stop_turns(observer)

@@ -32,7 +32,7 @@ class ReleasedPeer(OfferingPeer):
 
     # in rounds
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def train(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Train the own model, and offer it to the neighbours. Return the rest of the trainer's answer."""
         self._join_run(observer, **start)
@@ -41,7 +41,7 @@ class ReleasedPeer(OfferingPeer):
         self.mixed = (-1, 0)
         return answer
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def mix(
         self,
         observer: RoleInstanceID,
@@ -71,7 +71,7 @@ class ReleasedPeer(OfferingPeer):
 
     # without rounds
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def take_turn(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Merge the models that have arrived, train, and pass the result to a random neighbour."""
         self._join_run(observer, **start)
@@ -102,7 +102,7 @@ class ReleasedPeer(OfferingPeer):
         except RoleInteractionError as error:
             self.logger.info("%s has not taken the model: %s", peer, error)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def deliver(self, caller: RoleInstanceID, update: Any) -> None:
         """Work like the service `receive`, as a task, for which its caller need not wait."""
         self.receive(caller, update)

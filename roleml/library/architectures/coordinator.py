@@ -236,7 +236,7 @@ class Coordinator(BaseCoordinator):
         super().load_state_dict(state_dict)
         self.aggregation.load_state_dict(state_dict)
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def run(self, _: RoleInstanceID, num_rounds: int | None = None) -> dict[str, Any] | None:
         """Run the rounds, and return the metrics of the chosen model: see `FLCoordinator.run`."""
         rounds = self._rounds_to_run(num_rounds)

@@ -155,7 +155,7 @@ class BasePeer(GraphPeer):
             self.params = total.next_model()
             return [peer for peer in models if peer in total.round.answers]
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def show_model(self, _: RoleInstanceID, run: str) -> dict[str, Any]:
         """Give the observer the own model to measure it. The answer is empty if a restart has lost it."""
         return {"model": self.params} if run == self.run else {}

@@ -32,7 +32,7 @@ class PeerObserver(Observer):
     def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
         self.peers.record(peer, change)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def get_own_model(self, peer: RoleInstanceID) -> Any:
         """Return a peer's last measured model, or else the first model of the run."""
         if self.first_params is None:  # restarted within the first round, which has not begun again yet

@@ -49,7 +49,7 @@ class OfferingPeer(GraphPeer):
             return {"update": update, "degree": len(self.neighbours())}
         return None
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def send_offer(self, caller: RoleInstanceID, number: int) -> dict[str, Any] | None:
         """Answer like the service `get-offer`, as a task, which its caller can give up at a deadline."""
         return self.get_offer(caller, number)
@@ -122,7 +122,7 @@ class RoundPeer(BasePeer, OfferingPeer):
         """
         self.average(models)
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def train(self, observer: RoleInstanceID, number: int, start: Any, **request: Any) -> dict[str, Any]:
         """Train the own model for the observer's round `number`, and offer it to the receivers."""
         self._join_run(observer, **start)
@@ -146,7 +146,7 @@ class RoundPeer(BasePeer, OfferingPeer):
         offer = super().get_offer(_, number)
         return offer and {**self._offered_details, **offer}
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def mix(
         self,
         observer: RoleInstanceID,

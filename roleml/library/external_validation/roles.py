@@ -97,7 +97,7 @@ class ScoreCollector(TermServer):
         self._classes = list(classes)
         self._names = names or {}
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the scores on all clients' samples, such as `test_accuracy` and `test_accuracy.ci_low`.
 

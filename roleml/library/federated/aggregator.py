@@ -299,7 +299,7 @@ class CollectiveAggregator(Role):
         assert self.__optimizer is not None
         return self.__optimizer.next_model(model, proposal)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def aggregate(
         self,
         _: RoleInstanceID,

@@ -173,7 +173,7 @@ class FLCoordinator(BaseCoordinator):
             vars(self).update(own)
         super().attach(name, base)
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def run(
         self,
         _: RoleInstanceID,

@@ -36,14 +36,14 @@ class ScriptTrainer(EpochTrainer):
     model: Element[Any] = Element(Script, default_constructor=_with_run_seed, default_destructor=Script.close)
     dataset: Element[Any] = Element(object, default_impl=("the data of the script",))
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def get_first_weights(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the `params` with which the script has entered its loop, and their `kinds`."""
         self.require_public()
         with self.lock:
             return {"params": self.model().first()[0], "kinds": self.model().param_kinds()}
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def finish(self, _: RoleInstanceID, update: Any) -> None:
         """End the loop of the script with the result of the run, and wait for the end of the script."""
         with self.lock:

@@ -141,7 +141,7 @@ class Summand(Role):
             self.id, caller, values, signs=self.has_keys, request=request, bits=bits, threshold=threshold
         )
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def secure_sum(self, caller: RoleInstanceID, phase: str, **request: Any) -> Any:
         """Take part in a phase of the caller's sum. Return None if nothing is held, as after a restart."""
         return self._held().answer_phase(self, caller, phase, request)

@@ -51,13 +51,13 @@ class StatisticsClient(TableClient):
     def questions(self, columns: Columns) -> Mapping[str, Callable[..., Array]]:
         return {**super().questions(columns), "tally": partial(tally, columns)}
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def describe(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the name of the table, the kinds of its columns, and what this client agrees to share."""
         with self.lock:
             return {**self.dataset().describe(), "share": sorted(self.share)}
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def show(self, _: RoleInstanceID, layout: Layout, options: Mapping[str, Any], noise: float) -> Any:
         """Return this client's figures and extremes, as far as it agrees. The server hides small groups."""
         wanted, least = StatisticsOptions(**options), floors().min_count
@@ -88,7 +88,7 @@ class StatisticsServer(TableServer):
         super().__init__(**options)
         self.options = StatisticsOptions(**(statistics or {}))
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Return the statistics in JSON types. All figures are of the same clients, also if some leave."""
         names: dict[RoleInstanceID, str] = {}

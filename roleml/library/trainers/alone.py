@@ -36,7 +36,7 @@ class LoneTrainer(EpochTrainer):
     needs_no_checkpoint = True
     """Each task begins with the first weights."""
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def train_alone(
         self,
         caller: RoleInstanceID,

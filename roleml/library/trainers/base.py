@@ -104,7 +104,7 @@ class BaseModelMaintainer(Role):
         self._report_test(metrics)
         return metrics
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def evaluate(
         self, _: RoleInstanceID, update: Any = None, part: str | None = None, scores: Sequence[str] = ()
     ) -> dict[str, Any]:

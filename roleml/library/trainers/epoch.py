@@ -123,7 +123,7 @@ class EpochTrainer(SummingTrainer):
         with self.lock:
             return self.__local.update(self.model(), self.dataset(), request)
 
-    @Task(expand=True, checkpoint=True)
+    @Task(expand=True, checkpoint=True, self_contained=True)
     def train2(
         self,
         caller: RoleInstanceID,

@@ -43,7 +43,7 @@ class SummingTrainer(BaseModelMaintainer, Summand):
         summed = (self.updates.summed or self.has_keys) and not _within_sum.get()
         self.require(not summed, f"{self.id} protects its data, and reveals values only in secure sums")
 
-    @Task()
+    @Task(self_contained=True)
     def evaluate_for_sum(self, caller: RoleInstanceID, args: Args, payloads: Payloads) -> dict[str, Any]:
         """Test a model like `evaluate`, but return only the `part`, and a `receipt` if there are samples."""
         with self.lock, for_sum():

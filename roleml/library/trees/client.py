@@ -113,7 +113,7 @@ class TreeClient(TableClient):
             "scores": lambda news, tests, names: self._follow(news).scores(tests, names),
         }
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def name_categories(self, _: RoleInstanceID, min_count: int) -> dict[str, Any]:
         """Describe the table, with its classes and frequent `categories`. Bagging has no time to search."""
         self.require_plain()
@@ -128,7 +128,7 @@ class TreeClient(TableClient):
                 )
             return {**about, "categories": categories}
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def grow(self, _: RoleInstanceID, news: News, tests: Mapping[str, Any], names: Sequence[str]) -> Any:
         """Return the number of rows, the scores of the server's trees, and trees that improve them here."""
         self.require_plain()

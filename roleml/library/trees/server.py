@@ -111,7 +111,7 @@ class TreeServer(TableServer):
             option, verb = ("metric", "is") if name == self.metric else ("scores", "has")
             raise option_error(option, f"{verb} {name!r}; for this target, choose from {', '.join(possible)}")
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def run(self, _: RoleInstanceID) -> dict[str, Any]:
         """Grow the trees, and keep those up to the best `round`. Return its metrics, with the test."""
         with self.running():

@@ -76,7 +76,7 @@ class GroupTrainer(Role):
             elif config.get("checkpoint"):
                 self.roster.get_or_create(name)
 
-    @Task(expand=True)
+    @Task(expand=True, self_contained=True)
     def ask(
         self,
         caller: RoleInstanceID,
@@ -121,7 +121,7 @@ class GroupTrainer(Role):
         self._open_calls[call] = (ClientLoops(tasks, run, writer.shrink_answer), writer)
         return self._next_reply(call)
 
-    @Task("continue", expand=True)
+    @Task("continue", expand=True, self_contained=True)
     def continue_call(self, _: RoleInstanceID, call: str) -> dict[str, Any]:
         """Return further outcomes of an earlier `ask`."""
         self.require(call in self._open_calls, f"{self.id} has no open call {call}")
