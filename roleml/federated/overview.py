@@ -25,6 +25,7 @@ from roleml.experiments.short_form.description import ModelDescription
 from roleml.experiments.short_form.models import trial_of
 from roleml.experiments.short_form.schedules import describe_schedule
 from roleml.experiments.short_form.stack import suggested_stack
+from roleml.experiments.short_form.testing import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
 from roleml.library.architectures import make_architecture
@@ -33,6 +34,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
+from roleml.library.external_validation.caveats import caveats_of_clients
 from roleml.library.frameworks.input_scaling import STANDARDISED, standardised_columns
 from roleml.library.frameworks.remarks import guess_notes, target_scaling_notes
 from roleml.library.frameworks.trial import Trial
@@ -46,6 +48,7 @@ from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.rounds.participation import Participation
 from roleml.library.scoring.tally import Tally
+from roleml.library.trees.forest import Forest
 from roleml.library.updates.pipeline import read_steps
 from roleml.runs.baseline_guard import caveats_against_baseline
 from roleml.runs.baseline_lines import baseline_of_data
@@ -391,10 +394,14 @@ class Overview:
             yield from self._rare_class_lines(data, split, folder, scores.headline.per_class.get("per_class"))
 
     def _data_caveats(self, scores: Scores) -> Iterator[Caveat]:
-        """Yield the caveats of a training that follow from its data, and not from its record."""
+        """Yield the caveats that follow from its data, and not from its record."""
         data = self._known_data
         split = self._tested_split(scores)
-        if data is None or split is None or self.plan.options.test_only:
+        if data is None or split is None:
+            return
+        if self.plan.options.test_only:
+            stored = tested_model(self.plan)
+            yield from caveats_of_clients(data, Forest.load(stored.file).problem if stored.is_trees else None)
             return
         if self.plan.has("test") and self.plan.changes_test:
             yield Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)

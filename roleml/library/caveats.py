@@ -26,9 +26,38 @@ class CaveatKind(str, Enum):
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
     SITES_NOT_TESTED = "sites-not-tested"
     SMALL_TOTALS_HIDDEN = "small-totals-hidden"
+    PARTIAL_SUMS_HIDDEN = "partial-sums-hidden"
+    RARE_VALUES_MAY_BE_REPLACED = "rare-values-may-be-replaced"
+    UNKNOWN_CATEGORIES = "unknown-categories"
+    VALUES_MISSING = "values-missing"
+    SAMPLES_LEFT_OUT = "samples-left-out"
 
+
+#: the kinds that say why a hub has hidden scores, and the scores that are NaN then
+HIDING_KINDS = (CaveatKind.SMALL_TOTALS_HIDDEN, CaveatKind.PARTIAL_SUMS_HIDDEN)
+HIDDEN_NUMBERS = ("f1", "precision", "recall", "auc")
 
 _TEXTS = {
+    CaveatKind.PARTIAL_SUMS_HIDDEN: (
+        "the confusion matrix, f1, precision, recall and auc of a secure sum that lacks a site are hidden, "
+        "since the difference of two sums would reveal that site. The loss replaces a hidden 'metric'"
+    ),
+    CaveatKind.RARE_VALUES_MAY_BE_REPLACED: (
+        "the rule 'min_count' of {sites} replaces a flag, category or missing value that is rare at a site, "
+        "so the weights and scores may lack its effect"
+    ),
+    CaveatKind.UNKNOWN_CATEGORIES: (
+        "at least a quarter of the rows{of_sites} have unknown categories in {names}, which count as "
+        "missing; spell the categories as in the training"
+    ),
+    CaveatKind.VALUES_MISSING: (
+        "at least a quarter of the rows{of_sites} have no usable value in {names}: it is missing, or a rare "
+        "or unknown category"
+    ),
+    CaveatKind.SAMPLES_LEFT_OUT: (
+        "the scores lack at least a quarter of the samples{of_sites}, such as rows without a label, or "
+        "damaged images"
+    ),
     CaveatKind.SMALL_TOTALS_HIDDEN: (
         "the rule 'min_count' hides the confusion matrix, f1, precision, recall and auc of a part or site "
         "with too few rows of a class. In place of a hidden 'metric', the loss chooses the best round"
@@ -69,7 +98,9 @@ class Caveat:
         names = ", ".join(map(repr, self.names[:_MOST_NAMES]))
         if len(self.names) > _MOST_NAMES:
             names += f" and {len(self.names) - _MOST_NAMES} more"
-        return _TEXTS[self.kind].format(names=names, sites=some_of(self.sites) or "some sites")
+        sites = some_of(self.sites)
+        of_sites = f" of {sites}" if sites else ""
+        return _TEXTS[self.kind].format(names=names, sites=sites or "some sites", of_sites=of_sites)
 
     def to_plain(self) -> dict[str, object]:
         """Return the caveat with only the types of JSON. `read_caveats` reads a list of such values."""

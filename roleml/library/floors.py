@@ -33,7 +33,7 @@ class Floors:
     active: bool = False
     #: the fewest rows of a category that is named
     min_count: int = 1
-    #: the fewest rows of a part, a class, a batch, or a category that a model gets
+    #: the fewest rows of a part, a class, a batch, or a category or flag that a model gets
     least_rows: int = 1
     #: the number of rows that a search for values cannot tell apart
     blur: int = 1
@@ -49,6 +49,7 @@ class Floors:
     allowed_identifiers: list[str] = field(default_factory=list)
     #: only at the hub: the fewest rows of a class whose total a result may show
     least_total: int = 1
+    is_hub: bool = False
 
     def columns_of(self, file: Path) -> list[dict[str, Any]]:
         """Return the entries of `columns` for a file or folder."""
@@ -110,16 +111,17 @@ def record_rare_rows() -> None:
 
 def record_effect(kind: CaveatKind) -> None:
     """Remember that a floor has changed the run's scores. A file outlasts restarts, and serves scripts."""
-    _effect_file(kind).touch()
+    state_file(kind.value).touch()
 
 
 def has_effect(kind: CaveatKind) -> bool:
     """Return True if a process of this run has called `record_effect` on this machine."""
-    return bool(os.environ.get(FLOORS)) and _effect_file(kind).exists()
+    return bool(os.environ.get(FLOORS)) and state_file(kind.value).exists()
 
 
-def _effect_file(kind: CaveatKind) -> Path:
-    return Path(os.environ[FLOORS]).with_name(kind.value)
+def state_file(name: str) -> Path:
+    """Return the path of a file that belongs to this run's floors, and that its submitter does not get."""
+    return Path(os.environ[FLOORS]).with_name(name)
 
 
 @cache

@@ -37,7 +37,7 @@ from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import DeviceView, RunView
 from roleml.hub.common.status_text import abbreviate_names, describe_classes
 from roleml.hub.common.submission import NoSampleError, Submission
-from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
+from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
 from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
@@ -109,7 +109,8 @@ class Preparation:
             return
         study = submission.study
         sites = [site.name for site in _matching_sites(client, self._draft) if site.min_count > 1]
-        for caveat in (*rare_row_caveats(study, dict.fromkeys(sites)), *trained_row_caveats(study, {})):
+        of_rules = [*rare_row_caveats(study, dict.fromkeys(sites)), *rare_value_caveats(study, sites)]
+        for caveat in (*of_rules, *trained_row_caveats(study, {})):
             self._notes.add_caveat(caveat)
 
     def _with_schema_of_sites(self, client: HubClient) -> Submission | None:

@@ -11,6 +11,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,7 +25,7 @@ from roleml.core.role.types import ErrorHandlingStrategy, Message
 from roleml.hub.common.submission import DATA, Study
 from roleml.hub.site_rules.proposal import data_at
 from roleml.hub.site_rules.rules import ANY
-from roleml.library.caveats import CaveatKind
+from roleml.library.caveats import Caveat, CaveatKind, read_caveats
 from roleml.library.floors import has_effect
 from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
@@ -51,10 +52,12 @@ class Journal(Role):
         data_sets: Iterable[str] = (),
         *,
         warnings: Callable[[], dict[str, str]] = dict,
+        caveats: Callable[[], list[Caveat]] = list,
         tells_omissions: bool = False,
     ) -> None:
-        """`warnings` answers the service of that name. For `tells_omissions`, see `may_tell_omissions`."""
+        """`warnings` and `caveats` answer these services. For `tells_omissions`, see `may_tell_omissions`."""
         super().__init__()
+        self._caveats = caveats
         self._warnings = warnings
         self._tells_omissions = tells_omissions
         self._checksum = checksum
@@ -95,6 +98,11 @@ class Journal(Role):
         return self._warnings()
 
     @Service(expand=True)
+    def caveats(self, _: RoleInstanceID) -> list[dict[str, object]]:
+        """Return the caveats about the data that an external validation could not use."""
+        return [caveat.to_plain() for caveat in self._caveats()]
+
+    @Service(expand=True)
     def omits_rows(self, _: RoleInstanceID) -> bool | None:
         """Return whether `min_count` has left out rows of rare classes, or None if that is a secret."""
         return has_effect(CaveatKind.RARE_ROWS_LEFT_OUT) if self._tells_omissions else None
@@ -118,10 +126,13 @@ def add_journal(
     data_sets: Iterable[str] = (),
     *,
     warnings: Callable[[], dict[str, str]] = dict,
+    caveats: Callable[[], list[Caveat]] = list,
     tells_omissions: bool = False,
 ) -> None:
     """Add a `Journal` for the roles of an actor that has not started."""
-    journal = Journal(checksum, data_sets, warnings=warnings, tells_omissions=tells_omissions)
+    journal = Journal(
+        checksum, data_sets, warnings=warnings, caveats=caveats, tells_omissions=tells_omissions
+    )
     actor.add_role(JOURNAL, journal)
     actor.when_emitted(journal.add)
 
@@ -134,6 +145,15 @@ def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
 def omissions_of(asker: Role, actors: Iterable[str]) -> dict[str, bool]:
     """Ask the journals of these actors whether rows are left out. Return the answers of those that tell."""
     return _ask_journals(asker, actors, "omits-rows", bool)
+
+
+def data_caveats(asker: Role, actors: Iterable[str]) -> list[Caveat]:
+    """Ask the journals of these actors for their caveats, and name the actor in each."""
+    return [
+        replace(caveat, sites=(actor,))
+        for actor, caveats in sorted(_ask_journals(asker, actors, "caveats", list).items())
+        for caveat in read_caveats(caveats)
+    ]
 
 
 def warnings_so_far(asker: Role, actors: Iterable[str]) -> list[LogLine]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.core.role.base import Role
 from roleml.hub.common.messages import Assignment
+from roleml.library.caveats import Caveat
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text
@@ -18,12 +19,18 @@ from roleml.shared.replacing import replace_text
 
 def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -> None:
     """Let a role that tests a model write its scores to `scores/run-NUMBER.json` in the site's folder."""
-    for role in roles:
-        if is_instance_by_name(
-            role, "roleml.library.external_validation.roles", "ModelTester"
-        ):  # which needs NumPy
-            tester: Any = role
-            tester.on_scores = partial(_write_scores, scores_file(site_folder, run.number))
+    for tester in _testers_among(roles):
+        tester.on_scores = partial(_write_scores, scores_file(site_folder, run.number))
+
+
+def caveats_of_testers(roles: Iterable[Role]) -> list[Caveat]:
+    """Return the caveats of the site's own scores, which also hold for the sum over all sites."""
+    return [caveat for tester in _testers_among(roles) for caveat in tester.data_caveats()]
+
+
+def _testers_among(roles: Iterable[Role]) -> list[Any]:
+    module = "roleml.library.external_validation.roles"  # importing it would need NumPy
+    return [role for role in roles if is_instance_by_name(role, module, "ModelTester")]
 
 
 def scores_file(site_folder: Path, number: int) -> Path:

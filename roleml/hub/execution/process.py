@@ -35,7 +35,7 @@ from roleml.hub.execution.activity import Reporter
 from roleml.hub.execution.failures import FailureWatch
 from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
-from roleml.hub.execution.own_scores import keep_own_scores
+from roleml.hub.execution.own_scores import caveats_of_testers, keep_own_scores
 from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
 from roleml.hub.site_rules.budget import Ledger, Payer
 from roleml.hub.site_rules.caveats import may_tell_omissions
@@ -203,6 +203,7 @@ class RunProcess:
             checksum,
             used_data_sets(self._local, self._job.settings.data, self._study),
             warnings=self._censored_warnings,
+            caveats=partial(caveats_of_testers, roles.values()),
             tells_omissions=self._tells_omissions,
         )
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
@@ -230,9 +231,8 @@ class RunProcess:
             reason = refusal_reason(self._job.settings, self._job.assignment, self._submission)
             if reason:
                 raise ValueError(reason)
-        min_counts = self._job.assignment.min_counts
-        if min_counts:
-            impose(replace(floors(), least_total=max(min_counts.values())), self._folder / "floors.json")
+        least_total = max(self._job.assignment.min_counts.values(), default=1)
+        impose(replace(floors(), least_total=least_total, is_hub=True), self._folder / "floors.json")
         with Server(self._study, self._job, self._folder / "code") as server:
             self._configs |= server.saving_model(
                 {name: self._configs[name] for name in self._local_actor_names()}

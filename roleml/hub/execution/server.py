@@ -25,6 +25,7 @@ from roleml.hub.common.messages import HUB
 from roleml.hub.common.status_text import describe_classes
 from roleml.hub.common.submission import RECORDER, Study
 from roleml.hub.execution.journal import (
+    data_caveats,
     data_checksums,
     data_set_names,
     last_entries,
@@ -32,10 +33,11 @@ from roleml.hub.execution.journal import (
     warnings_so_far,
 )
 from roleml.hub.execution.supervisor import Job
-from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
+from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
+from roleml.hub.site_rules.proposal import is_class, roles_in
 from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
-from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.caveats import HIDING_KINDS, Caveat
 from roleml.library.floors import has_effect
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.recorder.logs import LOGS
@@ -82,6 +84,7 @@ class Server(ExitStack):
         self._outcome: Outcome | None = None
         #: for each site with `min_count`, whether it has left out rows; None unless it has told
         self._omissions: dict[str, bool | None] = dict.fromkeys(job.assignment.min_counts)
+        self._data_caveats: list[Caveat] = []
 
     def saving_model(self, configs: Mapping[str, Any]) -> dict[str, Any]:
         """Return the configurations of the hub's actors, in which the first element `model` is saved."""
@@ -165,6 +168,10 @@ class Server(ExitStack):
         online = self._online_in(answers)
         self._record_site_data(conductor, online)
         self._record_omissions(conductor, online)
+        # a short run may end before a site has begun to forward its log
+        recording.catch_up_logs(warnings_so_far(conductor, online))
+        if any(is_class(role, "tester") for role in roles_in(self._study.config)):
+            self._data_caveats = data_caveats(conductor, online)
         sent = total_in(answers)
         warnings = logged_warnings.texts()
         changed = self._run.details.get(CHANGED_SITES)
@@ -213,13 +220,13 @@ class Server(ExitStack):
         """Store the caveats that follow from the rules and the data of the run's sites."""
         details = self._run.details
         checksums = {} if CHANGED_SITES in details else details.get(SITE_CHECKSUMS, {})
-        caveats = trained_row_caveats(self._study, checksums)
+        caveats = [*self._data_caveats, *trained_row_caveats(self._study, checksums)]
         # trees learn their task only from the sites
         is_regression = isinstance(result, Mapping) and "rmse" in (plain_name(str(name)) for name in result)
         if not is_regression:
             caveats += rare_row_caveats(self._study, self._omissions)
-        if has_effect(CaveatKind.SMALL_TOTALS_HIDDEN):
-            caveats.append(Caveat(CaveatKind.SMALL_TOTALS_HIDDEN))
+        caveats += rare_value_caveats(self._study, self._assignment.min_counts)
+        caveats += [Caveat(kind) for kind in HIDING_KINDS if has_effect(kind)]
         if caveats:
             add_notes(self._folder, (), caveats)
 

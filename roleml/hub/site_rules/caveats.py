@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from roleml.hub.common.submission import Study
-from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, readings_in, roles_in
+from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, is_named, readings_in, roles_in
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
@@ -36,6 +36,16 @@ def rare_row_caveats(study: Study, omissions: Mapping[str, bool | None]) -> list
     return []
 
 
+def rare_value_caveats(study: Study, sites: Collection[str]) -> list[Caveat]:
+    """Return the caveat that these sites, which have `min_count`, may have replaced rare inputs of a model.
+
+    It follows from their published rule alone. Only a site's owner learns whether any row was changed.
+    """
+    if not sites or not _may_encode_rows(study):
+        return []
+    return [Caveat(CaveatKind.RARE_VALUES_MAY_BE_REPLACED, sites=tuple(sorted(sites)))]
+
+
 def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Caveat]:
     """Return the caveat for a continued training, unless its sites' `checksums` prove the same test part."""
     if study.earlier_checksums is None or (checksums and checksums == study.earlier_checksums):
@@ -50,3 +60,15 @@ def _may_predict_classes(study: Study) -> bool:
         return False
     tasks = [value_at(reading, "schema", "task") or reading.get("task") for reading in readings_in(roles)]
     return any(task in (None, "classification", "multilabel") for task in tasks)
+
+
+def _may_encode_rows(study: Study) -> bool:
+    """Return False if a run's configuration shows that it has no model, trees, or samples such as images."""
+    roles = [
+        role
+        for role in roles_in(study.config)
+        if class_of(role) != FORMAT_DESCRIBER
+        and not is_named(value_at(role, "impl", "dataset", "constructor"), "columns")
+    ]
+    shapes = [value_at(reading, "schema", "shape") for reading in readings_in(roles)]
+    return any(not isinstance(shape, list | tuple) or len(shape) == 1 for shape in shapes)

@@ -51,6 +51,11 @@ class ClientTable:
         if self.target:
             self._kinds[self.target] = "category" if schema.classes else "number"
 
+    @property
+    def origin(self) -> tuple[Data, int | str | None]:
+        """The data that have these rows, and the client within them."""
+        return self._data, self._client
+
     def columns(self, part: str) -> Columns:
         """Return the rows of `train`, `validation`, `test` or `all`. Classes are strings."""
         if part not in self._parts:

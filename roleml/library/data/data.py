@@ -40,7 +40,7 @@ from roleml.library.data.reader_choice import divides_by_labels, open_source
 from roleml.library.data.sample_hashes import checksum
 from roleml.library.data.schema import Schema, moments
 from roleml.library.data.shown_warnings import not_warning
-from roleml.library.data.site_rules import apply_min_count, require_client
+from roleml.library.data.site_rules import apply_min_count, require_client, without_rare_values
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.stream_batches import StreamBatches
 from roleml.library.data.streams import divides_anew
@@ -167,7 +167,12 @@ class Data:
         indices = self.indices(part, client)
         transform = BatchTransform(self.schema, part, self.options)
         y = self.targets.y[indices] if self.targets.are_whole else None
-        share = Share(self._take, indices, y, self.schema, transform)
+        take = self._take
+        if floors().least_rows > 1:
+            # in a small held-out part, most values would be rare
+            counted = indices if part in ("train", "all") else self.parts.indices("all", client)
+            take = without_rare_values(take, self.source, counted)
+        share = Share(take, indices, y, self.schema, transform)
         share.data = self
         if self.clients:
             share.client = self.clients.index(client) if isinstance(client, str) else client

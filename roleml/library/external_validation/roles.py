@@ -13,10 +13,11 @@ from roleml.core.role.channels import Task
 from roleml.core.role.elements import Element
 from roleml.library.analytics.table import ClientTable
 from roleml.library.analytics.terms import TermClient, Terms, TermServer
-from roleml.library.caveats import CaveatKind
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.holdout import NO_GROUP
 from roleml.library.data.loading import Batches
 from roleml.library.data.sources import Array
+from roleml.library.external_validation.caveats import column_caveats, left_out_caveats
 from roleml.library.floors import has_effect
 from roleml.library.models.bases import Testable
 from roleml.library.recorder.entries import untested_values
@@ -45,6 +46,19 @@ class ModelTester(TermClient):
         self._scores = list(scores)
         #: gets this client's own scores, which a site stores for its owner
         self.on_scores: Callable[[dict[str, Any]], object] = lambda _: None
+
+    def data_caveats(self) -> list[Caveat]:
+        """Return the caveats about unusable rows and columns, or none before the model has been tested."""
+        if self._terms is None:
+            return []
+        dataset = self.dataset()
+        if isinstance(dataset, ClientTable):
+            data, client = dataset.origin
+            trees = self.model().forest.problem
+        else:
+            data, client = dataset.dataset.data, dataset.dataset.client
+            trees = None
+        return [*column_caveats(data, client, trees), *left_out_caveats(data)]
 
     def common_inputs(self) -> Any:
         return ["test", self._scores, self.model().get_params()]

@@ -32,6 +32,7 @@ from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
 from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.scoring.by_client import ScoresByClient
+from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
@@ -124,8 +125,17 @@ class Measuring:
             found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
         return found
 
-    def of_sum(self, answers: Iterable[Answer], sums: SecureSums, logger: logging.Logger) -> dict[str, Any]:
-        """Return the clients' mean metrics from a secure sum over their answers to `evaluate-for-sum`."""
+    def of_sum(
+        self,
+        answers: Iterable[Answer],
+        sums: SecureSums,
+        logger: logging.Logger,
+        everyone: Collection[RoleInstanceID] = (),
+    ) -> dict[str, Any]:
+        """Return the clients' mean metrics from a secure sum over their answers to `evaluate-for-sum`.
+
+        At a hub, a sum that lacks some of `everyone` may have no scores by class: see `guarded_scores`.
+        """
         receipts: dict[str | None, dict[Any, Any]] = {}
 
         def take(answer: Answer, part: str | None) -> None:
@@ -147,6 +157,7 @@ class Measuring:
             self._testers -= held.keys() - set(total.clients)
             tests[part] = dict.fromkeys(map(str, total.clients))
             values = Tally(self.scores).add_terms(total.values).scores()
+            values = guarded_scores(values, part, total.clients, is_complete=self._testers >= set(everyone))
             for name, (mean, count) in means_of(total.values).items():
                 values = {name: mean, f"{name}.count": count, **values}
             found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
@@ -286,7 +297,8 @@ class Evaluation(Measuring):
                 each: Message(message.args, {"update": own[each]}) for each in messages if each in own
             }
         if sums:
-            return self.of_sum(pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s), sums, logger)
+            answers = pool.ask("evaluate-for-sum", messages, timeout_s=timeout_s)
+            return self.of_sum(answers, sums, logger, pool.all())
         if meanwhile is not None:
             with pool.calls("evaluate") as calls:
                 calls.ask(messages)

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from roleml.library.caveats import CaveatKind
+from roleml.library.caveats import HIDDEN_NUMBERS, HIDING_KINDS, CaveatKind
 from roleml.library.floors import floors, has_effect, record_effect
 from roleml.library.models.arrays import as_array, is_image_shape, one_hot_axis_of
 from roleml.library.models.bases import Scoring
@@ -28,7 +28,7 @@ OF_NUMBERS = ("mae", "rmse", "r2")
 SCORES = ("f1", "precision", "recall", "auc", "confusion", "per_class", *OF_NUMBERS)
 #: The scores if a class has a small total. It would follow from the other classes' rows, and from each ratio.
 _HIDDEN = {
-    **dict.fromkeys(("f1", "precision", "recall", "auc"), math.nan),
+    **dict.fromkeys(HIDDEN_NUMBERS, math.nan),
     "confusion": None,
     "per_class": None,
 }
@@ -66,8 +66,8 @@ def require_scores(model: Any) -> None:
 
 
 def may_be_hidden(name: str) -> bool:
-    """Return True for a score such as `f1`, once the hub of this run has hidden a small total."""
-    return name in _HIDDEN and has_effect(CaveatKind.SMALL_TOTALS_HIDDEN)
+    """Return True for a score such as `f1`, once the hub of this run has hidden the totals of classes."""
+    return name in _HIDDEN and any(map(has_effect, HIDING_KINDS))
 
 
 def hide_scores_by_class(metrics: Mapping[str, Any]) -> dict[str, Any]:

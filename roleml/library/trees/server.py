@@ -19,6 +19,7 @@ from roleml.library.analytics.server import TableServer
 from roleml.library.recorder.entries import untested_values
 from roleml.library.rounds.metrics import mode_of, of_part
 from roleml.library.rounds.stopping import Best, Goal, Progress
+from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.trees.agreement import agree, check_columns
 from roleml.library.trees.forest import Forest
 from roleml.library.trees.growth import Cuts, Growth
@@ -193,9 +194,11 @@ class TreeServer(TableServer):
     def _score(self, part: str, sizes: Sequence[int]) -> Scores:
         """Return the metrics of the first trees, for each of these numbers of trees."""
         length = len(sizes) * length_of(self._forest.problem, self.scores)
-        return self._read(
-            self.total("scores", length, news=self._news(), tests={part: sizes}, names=self.scores)
-        )
+        row = self.total("scores", length, news=self._news(), tests={part: sizes}, names=self.scores)
+        if not self.secure:
+            return self._read(row)
+        is_complete = not self._missing_clients()
+        return [guarded_scores(each, part, self.members, is_complete=is_complete) for each in self._read(row)]
 
     def _read(self, row: Array) -> Scores:
         problem = self._forest.problem

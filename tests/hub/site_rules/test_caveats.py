@@ -9,8 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
+from roleml import federated
 from roleml.core.logs import warn_once
 from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.packing import read_submission
@@ -31,6 +33,7 @@ from tests.hub.sites import NAMES, Seen, Sites, network_run, schema, statistics,
 
 DISEASES = schema(["flu", "cold"], "disease")
 MAY_LACK_ROWS = Caveat(CaveatKind.RARE_ROWS_MAY_BE_MISSING, sites=NAMES)
+MAY_REPLACE = Caveat(CaveatKind.RARE_VALUES_MAY_BE_REPLACED, sites=NAMES)
 
 
 @pytest.fixture
@@ -53,10 +56,10 @@ def study_of(config: Any, folder: Path) -> Study:
 
 def test_sites_train_and_test_without_a_rare_class_and_the_result_says_so(sites: Sites) -> None:
     trained = sites.run(network_run(schema=DISEASES, validation=0), SAFE_RULES)
-    assert caveats_of(trained, sites) == [MAY_LACK_ROWS]
+    assert caveats_of(trained, sites) == [MAY_LACK_ROWS, MAY_REPLACE]
     test = {"data": "patients", "test_only": True, "start_from": str(trained.folder)}
     tested = sites.run({"federated": test}, SAFE_RULES)
-    assert caveats_of(tested, sites) == [MAY_LACK_ROWS]
+    assert caveats_of(tested, sites) == [MAY_LACK_ROWS, MAY_REPLACE]
     assert Run.read(tested.folder).result["test_samples"] == 2 * 58
 
 
@@ -74,7 +77,27 @@ def test_the_caveat_depends_on_the_data_only_with_plain_updates(
 ) -> None:
     monkeypatch.delenv("ROLEML_KEYS")
     seen = sites.run(network_run(validation=0, **options), {"min_count": 5})
-    assert caveats_of(seen, sites) == expected
+    assert caveats_of(seen, sites) == [*expected, MAY_REPLACE]
+
+
+@pytest.mark.check
+def test_no_weight_describes_the_only_patient_with_a_flag(sites: Sites) -> None:
+    ages = np.arange(30, 90)
+    days = ages / 10 + ages % 3
+    for name in NAMES:
+        rows = [f"{age},0,{stay}" for age, stay in zip(ages, days, strict=True)]
+        rows += ["61,1,47.3"] * (name == "north")
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,transplant,days", *rows]))
+    columns = schema([], "days", age="number", transplant="number")
+    columns |= {"task": "regression", "target_mean": [6.0], "target_std": [2.0]}
+    columns["inputs"][1] |= {"mean": 0.0, "std": 0.1}
+    model = "sklearn.linear_model.LinearRegression"
+    seen = sites.run(network_run(model=model, schema=columns, rounds=10, validation=0, test=0), SAFE_RULES)
+    assert MAY_REPLACE in caveats_of(seen, sites)
+    assert "replaces" not in str(seen.sent)
+    line = np.polyfit([*ages, *ages, 61], [*days, *days, 47.3], 1)
+    predicted = federated.load(seen.folder).predict([{"age": 61, "transplant": 1}])
+    assert np.ravel(predicted)[0] == pytest.approx(np.polyval(line, 61), abs=0.05)
 
 
 def test_a_silent_site_counts_by_its_rule_if_the_run_can_have_classes(tmp_path: Path) -> None:

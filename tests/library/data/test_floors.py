@@ -107,11 +107,61 @@ def test_batches_for_training_have_min_count_rows(impose: Impose) -> None:
         read(file, batch_size=4, **WHOLE).batches()
 
 
-def test_a_rare_category_counts_as_missing_in_a_network(impose: Impose) -> None:
+@pytest.mark.parametrize(
+    ("cells", "as_if"),
+    [
+        ("a" * 11 + "b" * 5 + "cccc", "a" * 11 + "b" * 5 + "aaaa"),
+        ("a" * 11 + "b" * 5 + "c_z", "a" * 11 + "b" * 5 + "aaa"),
+        ("a" * 11 + "ccc_z", "a" * 11 + "_____"),
+        ("a" * 11 + "bbbbb", None),
+        ("aabbcc", "______"),
+        ("0" * 12 + "1111", "0" * 16),
+        ("0" * 12 + "11111", None),
+        ("1" * 12 + "0", "1" * 13),
+        ("00001", "00000"),
+        ("0" * 12 + "179", "0" * 15),
+        ("0" * 12 + "_", "0" * 13),
+        ("0" * 12 + "1______", "0" * 13 + "______"),
+        ("0" * 12 + "111119_", "0" * 12 + "1111110"),
+        ("_" * 12 + "38", "_" * 14),
+        ("3456789_", "34567893"),
+        ("0123456789_", None),
+        ("12345", None),
+        ("012" * 5 + "3", None),
+        pytest.param("1" + "0" * 2500 + "1", "0" * 2502, id="several blocks"),
+    ],
+)
+@pytest.mark.check
+def test_no_input_singles_out_fewer_rows_than_min_count(
+    impose: Impose, cells: str, as_if: str | None, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each character is a cell, and `_` is an empty one. The model does not know the category `z`."""
+    column = {"name": "x", "kind": "number", "mean": 0.25, "std": 2.0}
+    if cells[0] == "a":
+        column = {"name": "x", "kind": "category", "categories": list("abc")}
+    schema = {"task": "regression", "target": ["days"], "inputs": [column]}
+
+    def inputs(name: str, text: str) -> Any:
+        file = table(name, x=[cell.strip("_") for cell in text], days=np.arange(len(text)) + 0.5)
+        return read(file, schema=schema, **WHOLE).arrays("train")[0].tolist()
+
+    expected = inputs("expected.csv", as_if or cells)
+    unchanged = inputs("a.csv", cells)
+    impose(min_count=5, least_rows=1)  # as with the site's own noise
+    assert inputs("a.csv", cells) == unchanged
+    impose(min_count=5, least_rows=5)
+    assert inputs("a.csv", cells) == expected
+    assert ("replaces rare values in the columns x" in capsys.readouterr().err) == bool(as_if)
+
+
+def test_a_flag_needs_min_count_rows_in_the_training_part_also_in_arrays(impose: Impose) -> None:
     impose(least_rows=5)
-    file = table(ward=["east"] * 11 + ["west"] * 5 + ["attic"] * 4, label=["no", "yes"] * 10)
-    x, _ = read(file, **WHOLE).arrays("train")
-    assert sorted(count for count in x.sum(axis=0) if count) == [5, 11]
+    x = np.float32(np.arange(20)[:, None] < [1, 4, 5])
+    y = np.arange(20) + 0.5
+    data = read((x, y), test=(x.copy(), y), validation=0, normalize=False)
+    assert data.arrays("train")[0].sum(axis=0).tolist() == [0, 0, 5]
+    assert data.arrays("test")[0].sum(axis=0).tolist() == [0, 4, 5]
+    assert x.sum(axis=0).tolist() == [1, 4, 5]
 
 
 def test_a_rare_client_gives_the_same_error_as_an_unknown_one(impose: Impose) -> None:

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
+from itertools import compress
 
 import numpy as np
 
+from roleml.library.caveats import CaveatKind
 from roleml.library.data.options import ReadOptions
+from roleml.library.data.rare_values import ChangedRows, Take, category_replacement, number_replacements
 from roleml.library.data.schema import Input, moments
 from roleml.library.data.sources import Array, Quoting, blocks
 from roleml.library.data.strings import key_of, name_of, some
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.table import Table
+from roleml.library.data.tables.unread import category_caveat_kind
 from roleml.library.data.targets import positions
-from roleml.library.floors import floors
+from roleml.library.floors import floors, warn_owner
 from roleml.shared.limits import check_limit
 
 
@@ -60,6 +65,9 @@ class Encoder:
         With `normalize`, numbers are standardised. Unknown categories are reported in `self.warnings`.
         """
         self._rows = table.rows
+        self._read: Take = table.rows.__getitem__
+        #: the places of each column in a row
+        self._places: dict[str, range] = {}
         self._width = 0
         self.warnings: list[str] = []
         #: the place in a row, and the input for each number of a category, or -1
@@ -67,18 +75,15 @@ class Encoder:
         numbers = []
         for feature in inputs:
             column = table.columns[feature.name]
+            self._places[feature.name] = range(column.at, column.place.stop)
             if feature.kind == "category":
                 places = positions(column.categories, feature.categories)
-                unused = (places < 0) | _rare_category_mask(table.rows[:, column.at], places)
+                is_known = places >= 0
                 self._categories.append(
-                    (column.at, np.append(np.where(unused, -1, places + self._width), -1))
+                    (column.at, np.append(np.where(is_known, places + self._width, -1), -1))
                 )
-                unknown = {word for word, at in zip(column.categories, places, strict=True) if at < 0}
-                if unknown:
-                    message = f"the column {feature.name!r} of {table.grids[0].name} has unknown categories"
-                    self.warnings.append(
-                        Quoting.of(f"{message}, which count as missing", some(sorted(unknown)))
-                    )
+                if not is_known.all():
+                    self._warn_of_unknown_categories(table, feature.name, is_known)
             elif column.place.stop - column.at != feature.width:
                 raise ValueError(f"the column {feature.name!r} needs {feature.width} numbers in each row")
             else:
@@ -95,7 +100,7 @@ class Encoder:
         """Return the table rows with these indices as a float32 matrix of scaled and one-hot encoded
         features.
         """
-        rows = self._rows[indices]
+        rows = self._read(indices)
         x = np.zeros((len(rows), self._width), np.float32)
         numbers = rows[:, self._from]
         x[:, self._to] = (np.where(np.isnan(numbers), self._fill, numbers) - self._shift) / self._scale
@@ -104,18 +109,30 @@ class Encoder:
             x[places >= 0, places[places >= 0]] = 1
         return x
 
+    def without_rare_values(self, indices: Array) -> Encoder:
+        """Return an encoder in which no input singles out a few of these rows: see `rare_values.py`."""
+        replacements = number_replacements(self._read, indices, self._from, self._fill)
+        for at, inputs in self._categories:
+            replacement = category_replacement(self._rows[indices, at], inputs)
+            if replacement:
+                replacements[at] = replacement
+        if not replacements:
+            return self
+        names = [name for name, places in self._places.items() if not replacements.keys().isdisjoint(places)]
+        warn_owner(f"the rule 'min_count' replaces rare values in the columns {some(names)}")
+        encoder = copy.copy(self)
+        encoder._read = ChangedRows(self._read, indices, replacements)
+        return encoder
 
-def _rare_category_mask(row_codes: Array, feature_of_code: Array) -> Array:
-    """Return, for each category code, whether it has fewer rows than the site's privacy rule `min_count`.
-
-    `row_codes` has each row's code, or NaN. Codes with the same one-hot feature in `feature_of_code` are
-    counted together. The caller treats a rare category as missing.
-    """
-    min_rows = floors().least_rows
-    if min_rows == 1:
-        return np.zeros(len(feature_of_code), bool)
-    row_features = feature_of_code[row_codes[~np.isnan(row_codes)].astype(int)] + 1
-    return np.asarray(
-        np.bincount(row_features, minlength=feature_of_code.max(initial=-1) + 2)[feature_of_code + 1]
-        < min_rows
-    )
+    def _warn_of_unknown_categories(self, table: Table, name: str, is_known: Array) -> None:
+        """Add a warning. Under `min_count`, one about a few rows could confirm a guess, so it is not sent."""
+        column = table.columns[name]
+        unknown = set(compress(column.categories, ~is_known))
+        message = f"the column {name!r} of {table.grids[0].name} has unknown categories"
+        warning = Quoting.of(f"{message}, which count as missing", some(sorted(unknown)))
+        if floors().min_count > 1:
+            warn_owner(warning)
+            kind = category_caveat_kind(column, table.rows[:, column.at], is_known)
+            if kind is not CaveatKind.UNKNOWN_CATEGORIES:
+                return
+        self.warnings.append(warning)

@@ -1,0 +1,62 @@
+"""The caveats of an external validation about the rows and columns that it could not use."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import replace
+
+import numpy as np
+
+from roleml.library.analytics.search import LARGEST
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.data.data import Data
+from roleml.library.data.tables.source import TableSource
+from roleml.library.data.tables.unread import category_caveat_kind, is_large_share
+from roleml.library.data.targets import positions
+from roleml.library.trees.problem import Problem
+
+
+def left_out_caveats(data: Data) -> list[Caveat]:
+    """Return a caveat if a large share of the samples is not tested, for example for lack of a label."""
+    total = len(data.source.parts)
+    return [Caveat(CaveatKind.SAMPLES_LEFT_OUT)] if is_large_share(total - data.size("all"), total) else []
+
+
+def column_caveats(data: Data, client: int | str | None, trees: Problem | None) -> list[Caveat]:
+    """Return caveats that name the input columns which count as missing in a large share of a client's rows.
+
+    `trees` describes the model if it consists of trees. Other models have the schema of the data.
+    """
+    if not isinstance(data.source, TableSource):
+        return []
+    table = data.source.table
+    rows = data.indices("all", client)
+    columns = defaultdict[CaveatKind, list[str]](list)
+    for feature in data.schema.inputs:
+        column = table.columns[feature.name]
+        cells = table.rows[rows, column.at]
+        if column.kind != "category":
+            is_usable = np.abs(cells) < (np.inf if trees is None else LARGEST)
+            kind = CaveatKind.VALUES_MISSING if is_large_share((~is_usable).sum(), len(rows)) else None
+        elif trees is None:
+            kind = category_caveat_kind(column, cells, positions(column.categories, feature.categories) >= 0)
+        else:
+            is_known = np.isin(column.categories, trees.categories.get(feature.name, []))
+            kind = category_caveat_kind(column, cells, is_known)
+        if trees is not None and feature.name not in trees.inputs:  # trees need the exact heading
+            kind = CaveatKind.VALUES_MISSING
+        if kind is not None:
+            columns[kind].append(feature.name)
+    return [Caveat(kind, tuple(names)) for kind, names in columns.items()]
+
+
+def caveats_of_clients(data: Data, trees: Problem | None) -> list[Caveat]:
+    """Return the caveats of a simulated test. They name the clients if the data do."""
+    if not data.parts.natural:
+        return [*column_caveats(data, None, trees), *left_out_caveats(data)]
+    of_columns = [
+        replace(caveat, sites=(client,))
+        for client in data.clients
+        for caveat in column_caveats(data, client, trees)
+    ]
+    return [*of_columns, *left_out_caveats(data)]
