@@ -89,6 +89,7 @@ def process_environment(settings: DeviceSettings, machine_folder: Path, broker: 
     """Return the environment variables for the process of a run, which connects to the URL `broker`."""
     environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
     environment.pop("ROLEML_BROKER", None)
+    environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
     environment[SITE_LAUNCHER] = settings.launcher or ""
     if settings.sites:
         environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import math
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 import torch
 import transformers
 from tokenizers import Tokenizer, models, pre_tokenizers
+from transformers.integrations import hub_kernels
 
 from roleml.library.models.torch.pretrained import PretrainedModel
 
@@ -136,3 +140,36 @@ def test_images_may_be_grey_and_of_any_size_but_not_of_any_scale(folder: Path) -
     with pytest.raises(ValueError, match=r"have the shape \(4, 4, 3\), and the model needs \(3, height"):
         model.scores(np.zeros((1, 4, 4, 3)))
     assert all("lora_" in name or "classifier" in name for name in model.get_params())
+
+
+@pytest.mark.parametrize("kind", ["texts", "images"])
+@pytest.mark.parametrize(
+    ("attention", "expected"), [(None, "sdpa"), ("eager", "eager"), ("kernels-community/flash-attn2", "sdpa")]
+)
+def test_no_kernel_is_downloaded_unless_the_environment_allows_it(
+    folder: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    attention: str | None,
+    expected: str,
+) -> None:
+    def load(name: str) -> Any:
+        file = shutil.copytree(folder / kind, tmp_path / name) / "config.json"
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"attn_implementation": attention}))
+        return PretrainedModel(
+            name=str(file.parent), task="classification", outputs=2, images=kind == "images"
+        )
+
+    download = Mock(side_effect=FileNotFoundError("this test downloads nothing"))
+    use_kernels = Mock()
+    monkeypatch.setattr(hub_kernels, "get_kernel", download)
+    monkeypatch.setattr(transformers.PreTrainedModel, "set_use_kernels", use_kernels)
+    monkeypatch.delenv("USE_HUB_KERNELS", raising=False)
+    assert load("default").module.config._attn_implementation == expected
+    assert not download.called
+    assert not any(call.args[0] for call in use_kernels.call_args_list)
+    if attention and "/" in attention:
+        monkeypatch.setenv("USE_HUB_KERNELS", "1")
+        with pytest.raises((ValueError, ImportError), match=r"downloads nothing|kernels"):
+            load("allowed")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import math
+import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -38,6 +39,11 @@ from roleml.shared.named import Named
 LOSSES: dict[str, type[nn.Module]] = {"regression": nn.MSELoss, "multilabel": nn.BCEWithLogitsLoss}
 #: Otherwise transformers offers to run the code in a model's folder, which a stranger's run may have named.
 _NO_CODE: dict[str, Any] = {"trust_remote_code": False}
+#: the options with which a model's `config.json` can name a kernel, and their values that need only torch
+_IMPLEMENTATIONS = {
+    "attn_implementation": ("eager", "sdpa", "flex_attention"),
+    "experts_implementation": ("eager", "batched_mm", "grouped_mm"),
+}
 
 
 @dataclass
@@ -334,7 +340,7 @@ def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int,
                 cls = transformers.AutoModelForSequenceClassification
                 head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
             module, report = cls.from_pretrained(
-                name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE
+                name, dtype=dtype, output_loading_info=True, **head, **_without_downloaded_code(name)
             )
             new_layers = _new_layers(report)
             optional = new_layers - _new_layers({**report, "mismatched_keys": ()})
@@ -363,6 +369,20 @@ def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int,
     )
 
 
+def _without_downloaded_code(name: str) -> dict[str, Any]:
+    """Return the options of `from_pretrained` with which the model `name` fetches no code.
+
+    transformers downloads compiled kernels by default. Here, that needs its variable `USE_HUB_KERNELS=1`.
+    """
+    if os.environ.get("USE_HUB_KERNELS", "").upper() in ("1", "ON", "YES", "TRUE"):
+        return _NO_CODE
+    config, _ = transformers.PreTrainedConfig.get_config_dict(name)
+    options = {**_NO_CODE, "use_kernels": False}
+    for option, built_in in _IMPLEMENTATIONS.items():
+        options[option] = config[option] if config.get(option) in built_in else None
+    return options
+
+
 def _new_layers(report: Mapping[str, Any]) -> set[str]:
     """Return the layers that got random weights, according to the report of `from_pretrained`."""
     keys = [*report["missing_keys"], *(mismatch[0] for mismatch in report["mismatched_keys"])]
@@ -380,6 +400,8 @@ def _layers_without_pretrained_weights(module: Any) -> set[str]:
         "config": copy.deepcopy(module.config),
         "dtype": "auto",
         "local_files_only": True,
+        "use_kernels": False,
+        **dict.fromkeys(_IMPLEMENTATIONS),
     }
     try:
         _, report = type(module).from_pretrained(
@@ -397,7 +419,9 @@ def _load_for_images(name: str | None, _: Any, task: str, outputs: int, dtype: s
     processors: Any = transformers.AutoImageProcessor
     head = {"num_labels": outputs, "ignore_mismatched_sizes": True}
     try:
-        module, report = cls.from_pretrained(name, dtype=dtype, output_loading_info=True, **head, **_NO_CODE)
+        module, report = cls.from_pretrained(
+            name, dtype=dtype, output_loading_info=True, **head, **_without_downloaded_code(str(name))
+        )
         processor = processors.from_pretrained(name, **_NO_CODE)
     except OSError as error:
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
