@@ -11,6 +11,7 @@ from roleml.runs.compare.recorded_run import read_run
 from roleml.runs.compare.table import align_columns
 from roleml.runs.finding import shown_path
 from roleml.runs.place import with_places
+from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
@@ -49,6 +50,8 @@ def _progress_cells(run: Run) -> tuple[str, str, str]:
         value = Group({}, [recorded]).best(metric, recorded.mode_of(metric))
         if value is not None:
             best = f"{metric} {value.mean:.4g}"
+            if is_hidden(metric, value.mean, recorded.caveats):
+                best = f"{metric} {HIDDEN}"
     if recorded.gaps:
         best += " (the record has gaps)"
     return f"{max(steps, default=0):.0f}", best, recorded.simulated

@@ -97,7 +97,7 @@ def format_scores(scores: Scores, prefix: str = "", *, intervals: bool = False) 
     """Format the main scores as "accuracy 0.950 (0.920 to 0.970), loss 0.120". Names get the `prefix`."""
     texts = []
     for name, score in scores.main.items():
-        text = f"{prefix}{name} {format_number(score.value)}"
+        text = f"{prefix}{name} {score.text(format_number)}"
         if intervals and score.interval is not None:
             text += f" ({' to '.join(map(format_number, score.interval))})"
         texts.append(text)

@@ -43,7 +43,7 @@ def report_lines(run: Run) -> list[str]:
     for caption, scores in arranged.groups.items():
         counts = {f"{name}.count" for name in scores.numbers}
         numbers = [
-            f"{name} {number(score.value)}" for name, score in scores.numbers.items() if name not in counts
+            f"{name} {score.text(number)}" for name, score in scores.numbers.items() if name not in counts
         ]
         if numbers:
             lines.append(f"{caption.partition(':')[0]}: {', '.join(numbers)}")

@@ -16,6 +16,7 @@ from roleml.runs.compare.comparison import Comparison, Group, Value
 from roleml.runs.compare.costs import AXES, BYTES, ROUNDS, SECONDS, Target, cost_to_target
 from roleml.runs.compare.own_models import names_model
 from roleml.runs.compare.recorded_run import is_test
+from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.shared.intervals import ENDS
 from roleml.shared.printable import printable, write_rows
 
@@ -337,7 +338,7 @@ def _metric_columns(comparison: Comparison, metric: str, last: int) -> Iterator[
     else:
         title = metric
     finals = [group.final(metric, last) for group in groups]
-    column = _mean_column(title, finals, groups, counts)
+    column = _mean_column(title, metric, finals, groups, counts)
     yield column._replace(name=comparison.title(title))
     intervals = [group.interval(metric) for group in groups]
     if any(intervals):
@@ -351,7 +352,9 @@ def _metric_columns(comparison: Comparison, metric: str, last: int) -> Iterator[
         yield _Column("95% CI", cells, exact)
     mode = comparison.modes.get(metric)
     if mode:
-        yield _mean_column(f"best {metric}", [group.best(metric, mode) for group in groups], groups, counts)
+        yield _mean_column(
+            f"best {metric}", metric, [group.best(metric, mode) for group in groups], groups, counts
+        )
 
 
 def _format_interval(interval: Sequence[float] | None, decimals: int) -> str:
@@ -363,7 +366,7 @@ def _format_interval(interval: Sequence[float] | None, decimals: int) -> str:
 
 
 def _mean_column(
-    name: str, values: Sequence[Value | None], groups: Sequence[Group], counts: Sequence[int]
+    name: str, metric: str, values: Sequence[Value | None], groups: Sequence[Group], counts: Sequence[int]
 ) -> _Column:
     """Build a table column with a cell "mean ± deviation" for each group of runs.
 
@@ -381,6 +384,8 @@ def _mean_column(
             exact[f"{name} runs"] = counts
         if value is None:
             cells.append("")
+        elif any(is_hidden(metric, value.mean, run.caveats) for run in group.runs):
+            cells.append(HIDDEN)
         else:
             cells.append(" ± ".join(_format_value(value, decimals)) + suffix)
     return _Column(name, cells, exact, of_metric=True)

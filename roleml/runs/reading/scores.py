@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+import math
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
-from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES
+from roleml.library.caveats import HIDDEN_NUMBERS, HIDING_KINDS, Caveat
+from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES, plain_name
 from roleml.runs.privacy import MODEL_EPSILON
 from roleml.shared.intervals import ENDS, Interval
 
 #: the ends of the names with which a coordinator describes the spread of a metric over its clients
 _DETAILS = ("q1", "median", "q3", "worst", "best", "count")
+#: the text in place of a score that a hub has hidden
+HIDDEN = "hidden"
 
 
 class Basis(NamedTuple):
@@ -52,6 +56,12 @@ class Score:
     median: float | None = None
     worst: float | None = None
     worst_client: str | None = None
+    #: True if the value is NaN because the hub has hidden it
+    is_hidden: bool = False
+
+    def text(self, format_number: Callable[[float], str]) -> str:
+        """Return the formatted value, or "hidden"."""
+        return HIDDEN if self.is_hidden else format_number(self.value)
 
 
 @dataclass(frozen=True)
@@ -65,8 +75,13 @@ class Scores:
     per_class: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
 
     @staticmethod
-    def of(stored: object, worst_clients: Mapping[str, str] | None = None) -> Scores:
-        """Read the scores in a result or a logged entry. `worst_clients` has a client's name by metric."""
+    def of(
+        stored: object, worst_clients: Mapping[str, str] | None = None, caveats: Sequence[Caveat] = ()
+    ) -> Scores:
+        """Read the scores in a result or a logged entry. `worst_clients` has a client's name by metric.
+
+        The run's `caveats` tell a hidden score from an undefined one.
+        """
         if not isinstance(stored, Mapping):
             return Scores()
         values = {str(name): value for name, value in stored.items()}
@@ -85,6 +100,7 @@ class Scores:
                     median=_number(values.get(f"{name}.median")),
                     worst=_number(values.get(f"{name}.worst")),
                     worst_client=(worst_clients or {}).get(name),
+                    is_hidden=is_hidden(name, number, caveats),
                 )
             elif name.endswith("confusion") and isinstance(value, list):
                 confusions[name] = value
@@ -144,6 +160,13 @@ class Scores:
             return [index for index, count in enumerate(samples) if count == 0]
         rows = self.confusions.get("confusion", ())
         return [index for index, row in enumerate(rows) if _has_no_samples(row)]
+
+
+def is_hidden(metric: str, value: float, caveats: Iterable[Caveat]) -> bool:
+    """Return True if a metric's value stands for a score that the hub of a run with `caveats` has hidden."""
+    if not any(caveat.kind in HIDING_KINDS for caveat in caveats):
+        return False
+    return plain_name(metric).removeprefix(OWN) in HIDDEN_NUMBERS and math.isnan(value)
 
 
 def is_detail(name: str, names: Container[str]) -> bool:

@@ -145,7 +145,7 @@ def _tiles(scores: Scores) -> Iterable[str]:
             client = f" ({text(score.worst_client)})" if score.worst_client else ""
             details += f"<small>worst of {count}: {number(score.worst)}{client}</small>"
         label = text(name).replace(MEAN_MODEL, f"{MEAN_MODEL}<wbr>")  # such names need two lines
-        yield f"<li><b>{number(score.value)}</b>{label}{details}</li>"
+        yield f"<li><b>{score.text(number)}</b>{label}{details}</li>"
 
 
 def _with_data_warnings(run: Run) -> RunNotes:
