@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
@@ -193,6 +194,8 @@ class Hub(Role, Runnable):
             )
         if not self.ctx.relationships.instance_belongs_to_relationship(caller, "device"):
             self.ctx.relationships.add_to_relationship("device", caller)
+        if state.warning:
+            warn_once(logger, f"the site {name}: {state.warning}")
         if self._keys.record(name, state.key):
             self.changed.emit({})
         with self._lock:

@@ -95,6 +95,7 @@ def device_views(
                 told.min_count,
                 site,
                 told.unaccepted_keys or [],
+                told.warning,
             )
         )
     return views

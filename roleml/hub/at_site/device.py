@@ -133,6 +133,7 @@ class Device(Role, Runnable):
             min_count=settings.least_rows,
             site=describe_site(settings),
             works_for=settings.works_for,
+            knows_identifiers=True,
             **self._keys.check_in_fields(settings),
         )
         public = told

@@ -26,6 +26,8 @@ IDLE_S = 10.0
 CHUNK_BYTES = 4 << 20
 #: the characters that the hub keeps of each note of a submitter
 LONGEST_NOTE = 1000
+#: The one release that withholds identifiers without saying so, in both forms of `version_with_commit`.
+_FIRST_TO_WITHHOLD = ("+g2fab5f2", "+build.71f7c2b0")
 
 
 @dataclass(frozen=True)
@@ -98,6 +100,19 @@ class CheckIn:
     works_for: list[str] | None = None
     #: the sites whose keys its owner has yet to accept; None without keys, and in earlier versions
     unaccepted_keys: list[str] | None = None
+    #: True if its version says that it can withhold identifiers
+    knows_identifiers: bool = False
+
+    @property
+    def warning(self) -> str:
+        """The organiser's warning about a version that accepts a rule without keeping it, or ""."""
+        if (
+            self.knows_identifiers
+            or not self.version
+            or any(each in self.version for each in _FIRST_TO_WITHHOLD)
+        ):
+            return ""
+        return "its old RoleML may accept the rule for identifiers, and withhold none; upgrade the site"
 
 
 @dataclass(frozen=True)
@@ -184,6 +199,8 @@ class DeviceView:
     #: None if it does not work for this user, or has not described itself
     site: SiteDescription | None = None
     unaccepted_keys: list[str] = field(default_factory=list)
+    #: see `CheckIn.warning`
+    warning: str = ""
 
 
 @dataclass(frozen=True)

@@ -35,6 +35,8 @@ class Use:
     purpose: str = ""
     #: the other sites that take part or may do so, as the hub says; None if it has not said
     other_sites: list[str] | None = None
+    #: a phrase that says on how many rows a round trains; empty without such rounds
+    rows_per_round: str = ""
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -63,6 +65,7 @@ class Use:
             ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
             ("model", self.model),
             ("rounds", rounds),
+            ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),
             ("other sites", other_sites),
             ("roles", ", ".join(self.roles)),
             ("code", code),

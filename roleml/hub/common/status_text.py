@@ -112,12 +112,16 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
         lines.append(row)
         if details:
             lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
+        elif device.warning:
+            lines.append(printable(f"    warning: {device.warning}"))
     return lines
 
 
 def device_details(device: DeviceView) -> list[tuple[str, str]]:
-    """Return labelled lines with a site's missing consent, data sets, rules and remaining budget."""
+    """Return labelled lines with a site's warning, missing consent, data sets, rules and remaining budget."""
     lines = []
+    if device.warning:
+        lines.append(("warning", device.warning))
     if device.unaccepted_keys:
         lines.append(("keys", f"has not accepted the key of {abbreviate_names(device.unaccepted_keys)}"))
     site = device.site

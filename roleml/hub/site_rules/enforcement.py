@@ -12,6 +12,7 @@ from roleml.hub.common.status_text import ALSO
 from roleml.hub.site_rules.advice import any_noise_advice, secure_sum_advice, site_noise_advice
 from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, round_budget_down
 from roleml.hub.site_rules.proposal import (
+    DEFAULT_BATCH_SIZE,
     SOURCES,
     Proposal,
     columns_in,
@@ -37,7 +38,6 @@ _HIDING = {
     "tree-server": ("trees", "model_args: {{min_count: {}}}"),
 }
 _DEFAULT_MIN_COUNT = 5
-_DEFAULT_BATCH = 32
 #: the constructors that keep the floors
 _READERS = ("data", "table", "columns", "images")
 _TRAINERS = ("epoch", "record-trainer", "script")
@@ -251,7 +251,7 @@ def _min_count_objections(settings: DeviceSettings, run: Proposal) -> Iterator[s
     if _has_strong_noise(settings, run):
         return
     for reading in readings_in(run.own):
-        size = reading.get("batch_size", _DEFAULT_BATCH if reading.get("part") == "train" else least)
+        size = reading.get("batch_size", DEFAULT_BATCH_SIZE if reading.get("part") == "train" else least)
         if reading.get("part", "train") == "train" and isinstance(size, int) and size < least:
             yield f"needs batches of {least} rows, since a gradient reveals fewer; raise 'batch_size'"
 

@@ -13,12 +13,16 @@ from typing import Any
 from roleml.hub.common.site_use import Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.names import SHORT_NAMES, released_name
+from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
+from roleml.shared.units import counted
 
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
 _DELTA = 1e-5
+DEFAULT_BATCH_SIZE = 32
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
 PEER = "roleml.library.architectures.gossip.Peer"
@@ -102,7 +106,22 @@ class Proposal:
             model=", ".join(dict.fromkeys(filter(None, map(_model_name, self.own)))),
             reader=", ".join(dict.fromkeys(readers)),
             rounds=self._configured_rounds(),
+            rows_per_round=self._describe_rows_per_round(),
         )
+
+    def _describe_rows_per_round(self) -> str:
+        """Say on how many of the site's rows an update rests, or return "" if the run has no trainer."""
+        trainers = [role for role in self.own if is_class(role, "epoch") or is_class(role, "record-trainer")]
+        options = {"roles": [options_of(role) for role in (*self.own, *self.at_hub)]}
+        steps = [each.value for each in values_in(options) if LOCAL_STEPS in each.path]
+        if not steps:
+            return "trains on all training rows" if trainers else ""
+        datasets = [value_at(role, "impl", "dataset") for role in self.own]
+        sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in readings_in(datasets)]
+        if not sizes or not all(isinstance(number, int) for number in (*steps, *sizes)):
+            return "may train on as little as one batch"
+        rows = counted(min(steps) * min(sizes), "row")
+        return f"trains on about {rows}, in {counted(min(steps), 'step')}"
 
     def _configured_rounds(self) -> int | None:
         """Return the largest option `rounds` of the run's roles, or None if they have none."""

@@ -24,6 +24,7 @@ from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
+from roleml.hub.common.status_text import device_table
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -362,3 +363,17 @@ def test_status_shows_what_the_holder_of_an_invitation_may_see(
     assert seen_by("alice") == (["dave", "north"], [1])
     assert seen_by("bob") == (["dave", "north"], [])
     assert seen_by("north") == (["north"], [])
+
+
+def test_the_hub_names_a_site_that_cannot_withhold_identifiers(
+    place: Place, caplog: pytest.LogCaptureFixture
+) -> None:
+    place.join("new")
+    place.check_in(place.north, version="0.4.0.dev0+g8cd27e4")
+    place.check_in(place.dave, version="0.4.0.dev0+g2fab5f2")
+    wait_until(lambda: len(place.carol.overview().devices) == 3)
+    sites = place.carol.overview().devices
+    assert [site.name for site in sites if site.warning] == ["north"]
+    for details in (False, True):
+        assert "rule for identifiers" in device_table(sites, details=details)[-1]
+    assert "the site north: its old RoleML" in caplog.text

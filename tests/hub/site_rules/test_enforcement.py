@@ -5,6 +5,7 @@ The runs are only described, and never start. `test_rules.py` and `test_planted_
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,8 @@ import pytest
 import yaml
 
 from roleml.hub.at_hub.invitations import invite_device
+from roleml.hub.at_user.packing import read_submission
+from roleml.hub.common.messages import Assignment
 from roleml.hub.site_rules.budget import LEDGER, Charge, Ledger
 from roleml.hub.site_rules.enforcement import (
     check_rules,
@@ -21,12 +24,14 @@ from roleml.hub.site_rules.enforcement import (
     require_honoured,
     require_secure_sum,
 )
+from roleml.hub.site_rules.policy import use_of
 from roleml.hub.site_rules.proposal import PEER, Proposal
 from roleml.hub.site_rules.rules import Columns, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.library.floors import Floors
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import load_definition
+from tests.hub.sites import network_run, trees
 
 pytest.importorskip("dp_accounting")
 
@@ -497,3 +502,26 @@ def script(**reading: Any) -> Any:
 )
 def test_no_run_reads_a_row_twice(reader: Any, reason: str) -> None:
     assert_verdict(site(min_count=5), run(reader), reason)
+
+
+@pytest.mark.parametrize(
+    ("study", "expected"),
+    [
+        (network_run(local_steps=1, batch_size=5), "trains on about 5 rows, in 1 step"),
+        (
+            network_run(local_steps=3, architecture="gossip", updates=None),
+            "trains on about 96 rows, in 3 steps",
+        ),
+        (
+            network_run(local_steps=2, architecture="async", updates=None),
+            "trains on about 64 rows, in 2 steps",
+        ),
+        (network_run(), "trains on all training rows"),
+        (trees(), ""),
+    ],
+)
+def test_the_owner_reads_how_many_rows_a_round_uses(tmp_path: Path, study: Any, expected: str) -> None:
+    (tmp_path / "study.yaml").write_text(json.dumps(study))
+    settings = DeviceSettings(name="north", data={"patients": str(tmp_path / "north.csv")})
+    use = use_of(settings, Assignment(1, "alice", "token"), read_submission(tmp_path / "study.yaml"))
+    assert dict(use.lines())["each round"].removesuffix(" (on the hub's word)") == expected
