@@ -162,9 +162,15 @@ class NativeRole(Role):
     @_managers_only
     @Service(expand=True)
     def update_relationship(
-        self, caller: RoleInstanceID, relationship_name: str, op: str, instances: Iterable[tuple[str, str]]
+        self,
+        caller: RoleInstanceID,
+        relationship_name: str,
+        op: str,
+        instances: Iterable[tuple[str, str] | str],
     ) -> None:
-        members = [RoleInstanceID(*instance) for instance in instances]
+        """Add or remove members. Each is written as `actor/role`, or as a pair of these names."""
+        is_single = isinstance(instances, str | RoleInstanceID) or not isinstance(instances, Iterable)
+        members = [_as_member(instances)] if is_single else list(map(_as_member, instances))
         if op == "add":
             self._deployed.add_members(caller, relationship_name, members)
         elif op == "remove":
@@ -267,3 +273,11 @@ def _status_of(status: Status | int | str) -> Status:
         return Status[status.upper()] if isinstance(status, str) else Status(status)
     except (KeyError, ValueError, TypeError):
         raise CallerError(f"unknown status {status!r}; use DECLARED, READY or PAUSED") from None
+
+
+def _as_member(instance: object) -> RoleInstanceID:
+    """Return the role instance for `actor/role`, or for a pair of names. Raises CallerError."""
+    match instance.split("/") if isinstance(instance, str) else instance:
+        case [str(actor), str(role)] if actor and role:
+            return RoleInstanceID(actor, role)
+    raise CallerError(f"'instances' has {instance!r}, which is not a role instance; write 'actor/role'")

@@ -192,6 +192,20 @@ def test_relationships_are_updated_and_reported(manager: Manager, actors: Actors
     )
 
 
+@pytest.mark.parametrize(
+    "instances", [["client4/peer"], "client4/peer", [["client4", "peer"]], at("client4/peer")]
+)
+def test_a_member_can_be_written_in_each_usual_way(manager: Manager, actors: Actors, instances: Any) -> None:
+    manager.do("update-relationship", relationship_name="x", op="add", instances=instances)
+    assert list(worker(actors).ctx.members("x")) == [at("client4/peer")]
+
+
+@pytest.mark.parametrize("instances", [["ab"], ["a/b/c"], ["a/"], [("a", 1)], 4, None])
+def test_a_malformed_member_is_refused(manager: Manager, instances: Any) -> None:
+    with pytest.raises(CallerError, match="is not a role instance; write 'actor/role'"):
+        manager.do("update-relationship", relationship_name="x", op="add", instances=instances)
+
+
 def test_invalid_updates_of_relationships_are_refused(manager: Manager) -> None:
     with pytest.raises(CallerError, match=r"'add' or 'remove', not 'replace'"):
         manager.do("update-relationship", relationship_name="x", op="replace", instances=[at("A/x")])
