@@ -44,10 +44,11 @@ def problems(survey: Survey) -> Iterator[Finding]:
     """Yield each problem with its remedy."""
     for (actor, role), error in run_errors(survey).items():
         if error is not None:
+            first_line = printable(error.partition("\n")[0])
             yield Finding(
                 "warning",
                 "run",
-                f"run() of {actor}/{role} has failed: {printable(error)}",
+                f"run() of {actor}/{role} has failed: {first_line}",
                 f"fix the cause, which the log of {actor} shows with a traceback, and restart that actor",
             )
     for (actor, role), number in tasks_without_role(survey).items():
