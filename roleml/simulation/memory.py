@@ -1,4 +1,4 @@
-"""The memory that a simulation and its workers need, and that is available. This works only on Linux."""
+"""The memory that a simulation needs, and the limits of its machine or container. It needs Linux."""
 
 from __future__ import annotations
 
@@ -48,9 +48,19 @@ def available_bytes() -> float:
     """Return the memory that this process can get, within the limits of its machine, container or job."""
     free = _read_numbers(Path("/proc/meminfo")).get("MemAvailable", math.inf) * 1024
     for controller in _CONTROLLERS:
-        for folder in _cgroup_folders(controller):
+        for folder in _cgroup_folders(controller.name):
             free = min(free, _bytes_left_in_cgroup(folder, controller))
     return free
+
+
+def cpu_quota() -> float:
+    """Return the processor time that this process's container or job may use, in cores, or else infinity."""
+    limits = [_read_kernel_file(folder / "cpu.max") for folder in _cgroup_folders("")]
+    for folder in _cgroup_folders("cpu"):  # the first version of control groups has two files
+        files = [folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us"]
+        limits.append(" ".join(map(_read_kernel_file, files)))
+    matches = (re.match(r"(\d+)\s+([1-9]\d*)", limit) for limit in limits)
+    return min((int(match[1]) / int(match[2]) for match in matches if match), default=math.inf)
 
 
 def is_plenty_for(workers: int) -> bool:
@@ -92,13 +102,13 @@ def plan_clients_at_once(footprint: Footprint, workers: int, idle_bytes: float) 
     return count_fitting_clients(footprint.client_bytes, spare_bytes / workers)
 
 
-def _cgroup_folders(controller: _Controller) -> set[Path]:
+def _cgroup_folders(controller: str) -> set[Path]:
     """Return the folders of this process's cgroup and of its ancestors. A container sees only the root."""
-    root = _GROUP / controller.name
+    root = _GROUP / controller
     folders = {root}
     for line in _read_kernel_file(Path("/proc/self/cgroup")).splitlines():
         _, names, path = line.split(":", 2)
-        if controller.name in names.split(","):
+        if controller in names.split(","):
             own = PurePosixPath(path.lstrip("/"))
             folders.update(root / each for each in (own, *own.parents))
     return folders

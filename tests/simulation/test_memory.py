@@ -10,6 +10,7 @@ import pytest
 
 from roleml.core.builders.errors import ConfigError
 from roleml.simulation import memory
+from roleml.simulation.actors.task_limit import cores
 
 
 @pytest.fixture
@@ -72,6 +73,29 @@ def test_a_job_has_the_smallest_rest_of_the_groups_around_it(files: Path) -> Non
     write(files / "jobs/job8", max=10, current=10)
     write(files / "jobs", max=9000, current=400)
     assert memory.available_bytes() == 700
+
+
+@pytest.mark.parametrize(
+    ("limits", "expected"),
+    [
+        ({}, 8),
+        ({"cpu.max": "max 100000"}, 8),
+        ({"cpu.max": "250000 100000"}, 3),
+        ({"cpu.max": "10000 100000"}, 1),
+        ({"cpu.max": "1600000 100000"}, 8),
+        ({"jobs/job7/cpu.max": "400000 100000", "jobs/cpu.max": "100000 50000"}, 2),
+        ({"cpu/cpu.cfs_quota_us": "200000", "cpu/cpu.cfs_period_us": "100000"}, 2),
+        ({"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100000"}, 8),
+    ],
+)
+def test_a_container_has_at_most_the_cores_of_its_quota(
+    files: Path, monkeypatch: pytest.MonkeyPatch, limits: dict[str, str], expected: int
+) -> None:
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)), raising=False)
+    for name, text in {"cgroup": "5:cpu,cpuacct:/docker/a\n0::/jobs/job7", **limits}.items():
+        (files / name).parent.mkdir(parents=True, exist_ok=True)
+        (files / name).write_text(f"{text}\n")
+    assert cores() == expected
 
 
 def test_a_kernel_that_does_not_estimate_its_free_memory_sets_no_limit(files: Path) -> None:

@@ -126,6 +126,7 @@ def test_seeds_are_no_columns() -> None:
 def test_each_worker_of_a_run_gets_a_core(
     workers: list[int], jobs: int | None, at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("roleml.simulation.actors.task_limit.cpu_quota", lambda: 64)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(6)), raising=False)
     runs = [PlannedRun(Path(), {"experiment": {"workers": each}}) for each in workers]
     assert pool.jobs_for(runs, jobs) == at_once
@@ -135,6 +136,7 @@ def test_each_worker_of_a_run_gets_a_core(
 def test_without_affinity_all_cores_count(
     count: int | None, cores: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("roleml.simulation.actors.task_limit.cpu_quota", lambda: 64)
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)
     monkeypatch.setattr(os, "cpu_count", lambda: count)
     assert pool.cores() == cores

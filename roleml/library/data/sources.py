@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from roleml.library.data.options import PARTS
+from roleml.shared import spool
 
 Array = npt.NDArray[Any]
 
@@ -130,7 +132,8 @@ class SpooledArray:
 
     def __enter__(self) -> SpooledArray:
         """Open the buffer, which moves from memory to a temporary file when it exceeds 16 MB."""
-        self._file = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)
+        self._folder = os.environ.get(spool.FOLDER) or None
+        self._file = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES, dir=self._folder)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -145,7 +148,10 @@ class SpooledArray:
             size = self._file.write(block)
             self._file.flush()
         except OSError as error:
-            error.filename = f"{tempfile.gettempdir()} (TMPDIR, the folder for large tables)"
+            variable = spool.FOLDER if self._folder else "TMPDIR"
+            error.filename = (
+                f"{self._folder or tempfile.gettempdir()} ({variable}, the folder for large tables)"
+            )
             raise
         return begin, begin + size
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
@@ -9,6 +10,7 @@ from collections.abc import Callable
 
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
+from roleml.simulation.memory import cpu_quota
 
 #: The interval at which the limit is chosen.
 INTERVAL_S = 0.1
@@ -20,10 +22,12 @@ BUSY = 1 / 3
 
 
 def cores() -> int:
-    """Return the number of cores that this process may use."""
+    """Return the number of cores that this process may use. A container's quota is rounded up."""
     if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+        count = len(os.sched_getaffinity(0))
+    else:
+        count = os.cpu_count() or 1
+    return math.ceil(min(count, cpu_quota()))
 
 
 def cores_for_worker(workers: int) -> int:
