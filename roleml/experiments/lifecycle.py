@@ -198,6 +198,8 @@ def open_run(
         add_details(run)
         options = short_options(experiment.short)
         if options is not None:
+            if "rounds" in options and not experiment.overridden_roles:  # a solver has its own default
+                options["rounds"] = experiment.description.method.rounds or options["rounds"]
             run.details[OPTIONS] = options
             run.details[ROUND_SHAPE] = experiment.description.round_shape
         else:

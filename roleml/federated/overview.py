@@ -47,6 +47,7 @@ from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.solver import UNTIL_CONVERGED
 from roleml.library.scoring.tally import Tally
 from roleml.library.trees.forest import Forest
 from roleml.library.updates.pipeline import read_steps
@@ -269,7 +270,8 @@ class Overview:
         """Return a text such as "10 of fedavg, each with all clients for 1 epoch"."""
         options = self.plan.options
         text = str(self._method.rounds)
-        if options.patience or options.max_seconds:
+        solves = options.model and self._model.choice.framework.solves(self._model.choice.arguments)
+        if options.patience or options.max_seconds or solves == UNTIL_CONVERGED:
             text = f"up to {text}"
         if "algorithm" in self.plan.given or not self._describe_architecture():
             text += f" of {_display_name(options.algorithm)}"
@@ -299,7 +301,11 @@ class Overview:
         for name in (*STEP_OPTIONS, "merger", "enough", "at_least", "deadline_s", "max_seconds"):
             if getattr(options, name) is not None:
                 text += f"; {name} {format_setting(getattr(options, name))}"
-        if self._method.metric:
+        if solves == UNTIL_CONVERGED:
+            text += "; the run ends when the weights have converged"
+        elif solves:
+            text += "; the last model is the result"
+        elif self._method.metric:
             text += f"; {self._method.metric} chooses the model"
         return text
 

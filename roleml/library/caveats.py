@@ -26,6 +26,12 @@ class CaveatKind(str, Enum):
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
     SITES_NOT_TESTED = "sites-not-tested"
     SMALL_TOTALS_HIDDEN = "small-totals-hidden"
+    NOT_CONVERGED = "not-converged"
+    NOT_CONVERGED_UNSCALED = "not-converged-unscaled"
+    FIT_APPROXIMATE = "fit-approximate"
+    FITS_AVERAGED = "fits-averaged"
+    BALANCED_BY_CLIENT = "balanced-by-client"
+    FIRST_ROUND_CHOSEN = "first-round-chosen"
     PARTIAL_SUMS_HIDDEN = "partial-sums-hidden"
     RARE_VALUES_MAY_BE_REPLACED = "rare-values-may-be-replaced"
     UNKNOWN_CATEGORIES = "unknown-categories"
@@ -38,6 +44,31 @@ HIDING_KINDS = (CaveatKind.SMALL_TOTALS_HIDDEN, CaveatKind.PARTIAL_SUMS_HIDDEN)
 HIDDEN_NUMBERS = ("f1", "precision", "recall", "auc")
 
 _TEXTS = {
+    CaveatKind.NOT_CONVERGED: (
+        "the weights have not converged, so they may differ from the fit on all rows; allow more 'rounds'. "
+        "A run without that option goes on until they converge, for up to 500 rounds"
+    ),
+    CaveatKind.NOT_CONVERGED_UNSCALED: (
+        "the weights may not have converged to the fit on all rows, and the scales of the sites' inputs are "
+        "unknown. Standardise the inputs, with 'normalize: true' or with the same constants at each site. "
+        "If they are standardised, allow more 'rounds'"
+    ),
+    CaveatKind.FIT_APPROXIMATE: (
+        "the fit is approximate, so its weights may differ from the fit on all rows. That fit needs the "
+        "exact mean of all clients in each round, without noise, a deadline, sampling or compressed updates"
+    ),
+    CaveatKind.FITS_AVERAGED: (
+        "the model is an average of the clients' separate fits, and not the fit on all rows. It loses the "
+        "effect of any input that differs mainly between clients, such as a treatment that only some use"
+    ),
+    CaveatKind.BALANCED_BY_CLIENT: (
+        "class_weight='balanced' has weighed the classes within each client, so the model differs from the "
+        "balanced fit on all rows; for that fit, pass the weights of the classes as a dict"
+    ),
+    CaveatKind.FIRST_ROUND_CHOSEN: (
+        "the result is the first model that was measured: no later round has beaten its score, although the "
+        'loss has fallen. To choose the model by its loss, write metric="loss"'
+    ),
     CaveatKind.PARTIAL_SUMS_HIDDEN: (
         "the confusion matrix, f1, precision, recall and auc of a secure sum that lacks a site are hidden, "
         "since the difference of two sums would reveal that site. The loss replaces a hidden 'metric'"

@@ -45,6 +45,7 @@ from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import is_on_demand, needs_function
+from roleml.library.rounds.solver import MOST_ROUNDS, UNTIL_CONVERGED
 from roleml.library.rounds.stopping import require_known_direction
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
@@ -318,6 +319,8 @@ def _round_options(
         )
     else:
         round_options |= evaluation_options(plan, decisions, method, Pipeline(steps))
+        if decisions.model.framework.solves(decisions.model.arguments) == UNTIL_CONVERGED:
+            round_options["rounds"] = max(options.rounds, MOST_ROUNDS)  # a resumed run may raise the limit
     return MethodDescription(**round_options, updates=steps or None)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.experiments.short_form.architecture import architecture_of, used_features
-from roleml.experiments.short_form.methods import method_of, takes_optimizer
+from roleml.experiments.short_form.methods import method_of, steps_of, takes_optimizer
 from roleml.experiments.short_form.plan import Plan
 from roleml.experiments.short_form.schedules import base_rate
 from roleml.library.algorithms import make_algorithm
@@ -18,6 +18,8 @@ from roleml.library.models.bases import TrainableModel
 from roleml.library.models.files import model_file
 from roleml.library.models.frameworks import is_of_unsupported_framework
 from roleml.library.models.name_advice import model_name_advice
+from roleml.library.updates.pipeline import read_steps
+from roleml.library.updates.step import Stage
 from roleml.names import SHORT_NAMES
 from roleml.shared.errors import option_error
 from roleml.shared.extras import missing_extra
@@ -133,6 +135,7 @@ def _rounds_of(plan: Plan) -> Rounds:
     algorithm = make_algorithm(method_of(plan).algorithm)
     architecture = architecture_of(plan)
     limits = plan.given.keys() & {"per_round", "enough", "deadline_s", "patience", "max_seconds"}
+    steps = read_steps(steps_of(plan, of_changes=False))
     return Rounds(
         total_epochs=plan.total_epochs,
         has_lr_schedule=bool(plan.rates),
@@ -142,6 +145,7 @@ def _rounds_of(plan: Plan) -> Rounds:
         trains_alone=architecture.round_shape() in ("alone", "pooled"),
         takes_one_mean=architecture.takes_one_mean(),
         may_miss_epochs=bool(limits) or architecture.round_shape() == "turns",
+        has_rounded_updates=any(step.cls.stage is Stage.ROUND for step in steps),
     )
 
 

@@ -75,7 +75,12 @@ class Training(DataOptions):
     ] = None
 
     rounds: Annotated[
-        int, Option("the number of rounds; for trees, 100 by default", group=HelpGroup.USUAL, minimum=1)
+        int,
+        Option(
+            "the number of rounds; by default, trees get 100, and linear models up to 500",
+            group=HelpGroup.USUAL,
+            minimum=1,
+        ),
     ] = 10
     per_round: Annotated[
         int | float | None,

@@ -22,6 +22,7 @@ from typing import Any
 
 from roleml.hub.common.submission import name_of_weights
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.estimator_options import changed_options, has_sklearn_options
 from roleml.library.models.frameworks import is_keras_model
 from roleml.messaging.codec import Codec
 from roleml.messaging.exceptions import EncodeError
@@ -33,6 +34,10 @@ OBJECTS_MODULE = "submitted_objects"
 
 _HEAD = '"""The Python objects of a submitted run. RoleML has written this file from their attributes."""\n'
 _HELPERS = "from roleml.library.models.sent_weights import blank, sent_arrays, set_state"
+_BUILD_ESTIMATOR = """try:
+    from roleml.library.models.estimator_options import build_estimator
+except ImportError:  # an earlier RoleML cannot translate options, so scikit-learn refuses unknown ones
+    build_estimator = lambda cls, options: cls(**options)"""
 _LINE_LENGTH = 80
 _ADVICE = "pass a class or function of your own module that builds it, and its weights as 'start_from'"
 
@@ -142,6 +147,8 @@ class _Writer:
             return self._tensor(value)
         if is_instance_by_name(value, "numpy", "ndarray") and value.dtype.kind in "biufc":
             return self._assign(value, self._add_array(value))
+        if has_sklearn_options(type(value)):
+            return self._estimator(value)
         return self._instance(value)
 
     def _global(self, module: str, name: str) -> str:
@@ -210,6 +217,20 @@ class _Writer:
         if tensor.requires_grad and tensor.is_leaf:
             array += ".requires_grad_()"
         return self._assign(tensor, array)
+
+    def _estimator(self, estimator: Any) -> str:
+        """Return the variable for an estimator, which the site's version of scikit-learn constructs."""
+        if _BUILD_ESTIMATOR not in self.statements:
+            self.statements.append(_BUILD_ESTIMATOR)
+        cls = type(estimator)
+        options = changed_options(estimator)
+        call = f"build_estimator({self.expression(cls)}, {self.expression(options)})"
+        variable = self._assign(estimator, call)
+        constructed = vars(cls(**options))
+        learnt = {name: value for name, value in vars(estimator).items() if name not in constructed}
+        if learnt:
+            self.statements.append(f"vars({variable}).update({self.expression(learnt)})")
+        return variable
 
     def _instance(self, value: Any) -> str:
         """Return the variable for any other object, after the statements that create and fill it."""

@@ -53,6 +53,7 @@ FEATURES = (
     "dtype policies",
     "one fit across rounds",
     "linear models",
+    "Lasso and Poisson models",
     "merger",
     "schedules",
     "schedules on demand",

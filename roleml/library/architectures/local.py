@@ -22,6 +22,9 @@ class LocalObserver(Observer):
 
     scores_own_models = True
 
+    def _merges_clients(self) -> bool:
+        return False
+
     def train_round(self, this: Round) -> None:
         clients = self.clients()
         if not self.runner.waits:

@@ -19,6 +19,9 @@ class PooledCoordinator(Coordinator):
 
     asks_only_pools = True
 
+    def _merges_clients(self) -> bool:
+        return False
+
     def train_round(self, this: Round) -> None:
         with measuring(messages_only=True):  # one machine has the model and the data
             (params,) = self.train_groups(this, [(self.model().get_params(), self.ctx.members("pool"))])

@@ -83,6 +83,10 @@ class Framework:
         """Return the arguments of the same model for a client that trains alone, as a baseline does."""
         return arguments
 
+    def solves(self, arguments: Mapping[str, Any]) -> str | None:
+        """Return `FOR_ALL_ROUNDS` or `UNTIL_CONVERGED` if the rounds converge to the fit on all rows."""
+        return None
+
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         """Yield warnings about the built wrapper `model`. `sample` has the data on this machine, if any."""
         return iter(())

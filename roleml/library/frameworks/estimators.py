@@ -17,11 +17,17 @@ from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.estimator_options import (
+    changed_options,
+    has_sklearn_options,
+    options_for_predicting,
+)
+from roleml.library.rounds.solver import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import as_named, as_plain, with_objects
 
-_ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)?([A-Z]\w+)")
+_ESTIMATOR = re.compile(r"(sklearn\.(?:linear_model|neural_network))\.(?:\w+\.)*([A-Z]\w+)")
 
 
 class ScikitLearn(Framework):
@@ -67,7 +73,21 @@ class ScikitLearn(Framework):
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         from roleml.library.frameworks.linear_models import class_weight_warnings  # needs scikit-learn
 
-        return class_weight_warnings(trial, model.estimator)
+        yield from class_weight_warnings(trial, model.estimator)
+        if self.solves(arguments) and "metric" in trial.given:
+            yield (
+                "'metric' is measured, but chooses no round: the rounds converge to the fit on all rows, so "
+                "the result is the last model"
+            )
+
+    def solves(self, arguments: Mapping[str, Any]) -> str | None:
+        corrects = (arguments.get("consensus") or {}).get("corrects")
+        return corrects if corrects in (FOR_ALL_ROUNDS, UNTIL_CONVERGED) else None
+
+    def needed_features(self, arguments: Mapping[str, Any]) -> list[str]:
+        if "curvature" in (arguments.get("consensus") or {}):
+            return ["Lasso and Poisson models"]
+        return super().needed_features(arguments)
 
     def store(self, arguments: Arguments) -> dict[str, Any]:
         saved = super().store(dict(arguments))
@@ -78,7 +98,7 @@ class ScikitLearn(Framework):
             saved["arguments"].pop("scale", None)
         class_name = as_named(type(given))
         if _ESTIMATOR.fullmatch(class_name):
-            options = as_plain(given.get_params() | {"class_weight": None, "random_state": None})
+            options = as_plain(changed_options(given) | {"class_weight": None, "random_state": None})
             options = {name: each for name, each in options.items() if each is not None}
             saved["arguments"] |= {self.model_key: class_name, "arguments": options}
         return {**saved, "unfitted": not _is_fitted(given)}
@@ -94,6 +114,9 @@ class ScikitLearn(Framework):
             saved = {"arguments": {**saved["arguments"], "arguments": {}}}
             if self.is_model(as_definition(model)):  # it may be fitted by now
                 model = sys.modules["sklearn.base"].clone(as_definition(model))
+        if has_sklearn_options(as_definition(model)):
+            options = options_for_predicting(saved["arguments"].get("arguments") or {})
+            saved = {"arguments": {**saved["arguments"], "arguments": options}}
         return super().restore(saved, model, model_args)
 
 

@@ -13,7 +13,8 @@ from roleml.library.conductor.clients import ClientNames
 from roleml.library.frameworks.input_scaling import measure_inputs, standardised_columns
 from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import as_labels
-from roleml.library.models.consensus import is_least_squares, is_logistic
+from roleml.library.models.consensus import is_least_squares, is_logistic, is_poisson, penalises_mean_loss
+from roleml.library.rounds.solver import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 
 #: the features of a run with which the next model is still the mean of the clients' answers
 _KEEPING_THE_MEAN = frozenset({"secure-sum", "rounding", "wait-for-lost"})
@@ -22,6 +23,8 @@ _KEEPING_THE_MEAN = frozenset({"secure-sum", "rounding", "wait-for-lost"})
 _BLURRING = frozenset({"noise", "selection"})
 #: Clients differ if a class has this many times the share at one of them that it has at another.
 _UNEQUAL_SHARES = 2
+#: A weight that the L1 penalty holds at 0 settles faster with a stronger pull.
+_LASSO_CURVATURE = 2.0
 
 
 def consensus_argument(trial: Trial, estimator: Any, steps: Callable[[Any], Any] | None) -> dict[str, Any]:
@@ -33,18 +36,39 @@ def consensus_argument(trial: Trial, estimator: Any, steps: Callable[[Any], Any]
         return {}
     trains_alone = trial.rounds.trains_alone
     keeps_its_own_fit = trains_alone or not trial.allows_rule("consensus")
-    if not is_least_squares(estimator) and (keeps_its_own_fit or not is_logistic(estimator)):
+    is_iterative = is_logistic(estimator) or penalises_mean_loss(estimator)
+    if not is_least_squares(estimator) and (keeps_its_own_fit or not is_iterative):
         return {}
     if trains_alone:
         return {"consensus": {"clients": 1}}
-    takes_mean_of_all = trial.rounds.takes_one_mean and trial.rounds.features <= _KEEPING_THE_MEAN
-    consensus: dict[str, Any] = {"clients": _count_clients(trial), "corrects": takes_mean_of_all}
+    consensus: dict[str, Any] = {"clients": _count_clients(trial), "corrects": _choose_corrections(trial)}
+    if is_poisson(estimator):
+        consensus["curvature"] = _mean_count(trial)
+    elif penalises_mean_loss(estimator):
+        consensus["curvature"] = _LASSO_CURVATURE
     if _BLURRING.isdisjoint(trial.rounds.features):
         consensus |= {"inputs": _input_scale(trial, steps), "rows": trial.schema.samples}
     else:
         consensus["grows"] = False
     stored = trial.stored.get("consensus", {})
     return {"consensus": consensus | stored}
+
+
+def _choose_corrections(trial: Trial) -> bool | str:
+    """Return the argument `corrects` of `Consensus`."""
+    rounds = trial.rounds
+    if not (rounds.takes_one_mean and rounds.features <= _KEEPING_THE_MEAN):
+        return False
+    has_schedule = not isinstance(trial.given.get("epochs", 1), int)
+    if "rounds" in trial.given or has_schedule or rounds.has_rounded_updates:
+        return FOR_ALL_ROUNDS
+    return UNTIL_CONVERGED
+
+
+def _mean_count(trial: Trial) -> float:
+    """Return the mean of a Poisson regression's target, or 1 if it is unknown or noise has to hide it."""
+    mean = sum(trial.schema.target_mean)
+    return mean if mean > 0 and "noise" not in trial.rounds.features else 1.0
 
 
 def class_weight_warnings(trial: Trial, estimator: Any) -> Iterator[str]:
@@ -81,7 +105,7 @@ def _input_scale(trial: Trial, steps: Callable[[Any], Any] | None) -> list[list[
     if steps is None and trial.schema.inputs:
         return _scale_of_table(trial)
     if trial.data is None:
-        return None
+        return [[0.0], [1.0]] if trial.reading.get("normalize") else None
     with rng_state.seeded("sample"):  # transforms may draw numbers
         return measure_inputs(trial.data, steps or (lambda x: np.reshape(x, (len(x), -1))))
 

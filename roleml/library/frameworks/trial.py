@@ -61,6 +61,8 @@ class Rounds(NamedTuple):
     takes_one_mean: bool
     #: True if a client may train for fewer than `total_epochs`
     may_miss_epochs: bool
+    #: True if a step such as `int8` rounds the updates
+    has_rounded_updates: bool = False
 
 
 class Inherited(NamedTuple):

@@ -5,25 +5,24 @@ client fits its rows with a *pull* towards the common model, and corrects its an
 was from the mean. That is consensus ADMM, arranged so that the server only takes its usual weighted mean.
 
 The fit on all rows minimises the sum of their losses plus one penalty. Each client takes an equal part of
-that penalty, so it need not know how many rows the others have.
+that penalty, so it need not know how many rows the others have. `Lasso`, `ElasticNet` and `PoissonRegressor`
+penalise the mean loss, so each client takes their whole penalty. In a solver, the server applies its L1 part
+instead, which gives exact zeros: Boyd et al., "Distributed Optimization and Statistical Learning via the
+Alternating Direction Method of Multipliers", 2011, section 7.1.1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
-from scipy.optimize import Bounds, minimize
-from scipy.special import log_softmax
-from sklearn.linear_model import LinearRegression, LogisticRegression, Ridge
+from sklearn.linear_model import ElasticNet, LinearRegression, LogisticRegression, PoissonRegressor, Ridge
 
-from roleml.core.role.helpers import check_cancelled
+from roleml.library.models.local_problem import Array, LocalProblem
+from roleml.library.rounds.solver import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.shared.errors import option_error
-
-Array = npt.NDArray[Any]
 
 #: The pulls, for standardised inputs. Each is about a sixth of the largest curvature of its loss.
 _LOGISTIC_PULL = 0.04
@@ -32,6 +31,17 @@ _SQUARES_PULL = 0.15
 _MOST_GROWTH = 20
 #: Least squares on fewer rows for each input are too erratic to be a first answer.
 _ROWS_FOR_EACH_INPUT = 3
+#: A solver has converged if so many further steps like its last would move it by at most this standard error.
+_FURTHER_STEPS = 500
+_STANDARD_ERRORS = 0.05
+#: The server does not know the residuals of least squares. It assumes this share of the weights' norm.
+_RESIDUALS = 0.05
+#: Without scales, a step must also be below this share of each weight. Least squares need a smaller one,
+#: since their weights tell nothing about the size of their inputs.
+_UNSCALED_STEP = 1e-6
+_UNSCALED_SQUARES_STEP = 1e-9
+#: Without scales, a weight below this share of the largest may belong to an input with huge values.
+_TINY_WEIGHT = 1e-3
 
 
 def is_logistic(estimator: Any) -> bool:
@@ -45,8 +55,18 @@ def is_least_squares(estimator: Any) -> bool:
     return getattr(type(estimator), "fit", None) in (LinearRegression.fit, Ridge.fit)
 
 
+def is_poisson(estimator: Any) -> bool:
+    """Tell whether an estimator is a `PoissonRegressor` with its usual `fit`."""
+    return isinstance(estimator, PoissonRegressor) and type(estimator).fit is PoissonRegressor.fit
+
+
+def penalises_mean_loss(estimator: Any) -> bool:
+    """Tell whether an estimator has the `fit` of `Lasso`, `ElasticNet` or `PoissonRegressor`."""
+    return is_poisson(estimator) or getattr(type(estimator), "fit", None) is ElasticNet.fit
+
+
 class Consensus:
-    """One client's part in fitting a `LogisticRegression`, `LinearRegression` or `Ridge` on all rows.
+    """The part of one client, or of the server, in fitting a linear model on all rows.
 
     Its weights are a matrix for standardised inputs, with a column for each output and the intercepts last.
     """
@@ -55,31 +75,38 @@ class Consensus:
         self,
         estimator: Any,
         clients: int,
-        corrects: bool = False,
+        corrects: bool | str = False,
         inputs: Sequence[Sequence[float]] | None = None,
         rows: int = 0,
         grows: bool = True,
+        curvature: float = 1.0,
     ) -> None:
         """Prepare the training. All clients need the same arguments. Raises TypeError for other estimators.
 
         Args:
             clients: the number of clients that have rows.
             corrects: True if each round takes the mean of all clients. Only then do corrections cancel out.
+                With `FOR_ALL_ROUNDS` or `UNTIL_CONVERGED`, the server also treats the rounds as a solver.
             inputs: estimates of the inputs' means and deviations over all clients.
             rows: an estimate of the number of all rows, or 0. Estimates only affect the speed.
             grows: False if the pull must stay constant even without corrections.
+            curvature: a factor for the pull, such as the mean count of a Poisson regression.
         """
         self._is_logistic = is_logistic(estimator)
-        if not self._is_logistic and not is_least_squares(estimator):
-            raise option_error(
-                "consensus", "needs a LogisticRegression, LinearRegression or Ridge; remove it", TypeError
-            )
-        self._clients = clients
-        self._corrects = corrects
+        self._is_poisson = is_poisson(estimator)
+        self._penalises_mean = penalises_mean_loss(estimator)
+        if not (self._is_logistic or self._penalises_mean or is_least_squares(estimator)):
+            suitable = "LogisticRegression, LinearRegression, Ridge, Lasso, ElasticNet or PoissonRegressor"
+            raise option_error("consensus", f"needs a {suitable}; remove it", TypeError)
+        self.clients = clients
+        self.corrects = corrects
+        self.is_solver = corrects in (FOR_ALL_ROUNDS, UNTIL_CONVERGED)
+        self.has_scales = bool(inputs)
+        self._server_shrinks = self.is_solver and self._penalises_mean and clients != 1
         self._grows = grows and not corrects
         self._inputs = inputs or ([0.0], [1.0])
         self._rows = rows
-        self._pull = _LOGISTIC_PULL if self._is_logistic else _SQUARES_PULL
+        self._pull = curvature * (_LOGISTIC_PULL if self._is_logistic else _SQUARES_PULL)
         self._turns = 0
         self._last_answer: Array | None = None
         self.has_answered = False
@@ -101,16 +128,17 @@ class Consensus:
         """Tell whether a client has all classes, or for a regression enough rows."""
         if self._is_logistic:
             return len(np.unique(y)) == len(estimator.classes_)
+        if self._is_poisson:  # scikit-learn's solver overflows for large inputs
+            return False
         return bool(len(x) >= _ROWS_FOR_EACH_INPUT * (x.shape[1] + 1))
 
     def _step(self, estimator: Any, x: Array, y: Array) -> None:
         """Fit the rows with a pull towards the estimator's weights, and give it the corrected result."""
         # 1. Standardise the inputs, so that one pull suits all of them.
         l1, l2 = _penalties(estimator)
-        mean, deviation = self._input_scale(estimator, float(np.mean(l2)))
+        mean, deviation = self._input_scale(estimator)
         design = np.column_stack([(x - mean) / deviation, np.full(len(x), float(estimator.fit_intercept))])
-        coefficients = np.atleast_2d(estimator.coef_)
-        common = np.vstack([(coefficients * deviation).T, estimator.intercept_ + coefficients @ mean])
+        common = self.standardised_weights(estimator)
 
         # 2. The weighted mean of the clients' corrections is zero.
         correction = np.zeros_like(common)
@@ -122,31 +150,92 @@ class Consensus:
 
         # 3. Fit the rows. Intercepts have no penalty.
         unit = np.append(1 / deviation, 0)[:, None]
-        share = 1 / (self._clients * len(x))
-        problem = _LocalProblem(design, common - correction, pull, share * l1 * unit, share * l2 * unit**2)
+        share = 1.0 if self._penalises_mean else 1 / (self.clients * len(x))
+        leaves_l1_to_server = self._server_shrinks and self._turns > 0
+        problem = LocalProblem(
+            design,
+            common - correction,
+            pull,
+            l1=share * (0.0 if leaves_l1_to_server else l1) * unit,
+            l2=share * l2 * unit**2,
+            positive=getattr(estimator, "positive", False) and not leaves_l1_to_server,
+            is_precise=self.is_solver or self._penalises_mean,
+        )
         if self._is_logistic:
             one_hot = y[:, None] == estimator.classes_
             answer = problem.fit_classes(one_hot, _row_weights(estimator, one_hot), common) + correction
         else:
-            answer = problem.fit_numbers(y.reshape(len(y), -1)) + correction
-        if self._corrects and self._turns:  # in the first round, other clients may have fitted alone
+            fit = problem.fit_counts if self._is_poisson else problem.fit_numbers
+            answer = fit(y.reshape(len(y), -1), common) + correction
+        if self.corrects and self._turns:  # in the first round, other clients may have fitted alone
             self._last_answer = answer
 
         # 4. Return to the unit of the inputs.
-        coefficients = answer[:-1].T / deviation
+        self._load_standardised(estimator, answer)
+
+    def shrink(self, estimator: Any) -> None:
+        """Apply the server's L1 penalty, if it has one, to the mean of the answers in an estimator."""
+        if not self._server_shrinks:
+            return
+        l1, _ = _penalties(estimator)
+        _, deviation = self._input_scale(estimator)
+        threshold = l1 / (self._pull * deviation[:, None])
+        lowest = -np.inf if getattr(estimator, "positive", False) else -threshold
+        weights = self.standardised_weights(estimator)
+        weights[:-1] -= weights[:-1].clip(lowest, threshold)
+        self._load_standardised(estimator, weights)
+
+    def is_negligible_step(self, before: Array, after: Array, rows: float) -> bool:
+        """Tell whether two successive means of `standardised_weights` show that a solver is at its end.
+
+        The gradient of the mean loss is about `pull * step`. So at a distance `d` from the fit, no weight is
+        off by more than `sqrt(rows * pull * step * d)` standard errors.
+        """
+        step = abs(after - before)
+        is_squares = not (self._is_logistic or self._is_poisson)
+        if not self.has_scales:
+            share = _UNSCALED_SQUARES_STEP if is_squares else _UNSCALED_STEP
+            sizes = abs(after).clip(_TINY_WEIGHT * abs(after).max(axis=0))
+            if (step > share * sizes).any():
+                return False
+        limit = _STANDARD_ERRORS / math.sqrt(max(rows, self._rows, 1) * self._pull * _FURTHER_STEPS)
+        if is_squares:
+            limit *= _RESIDUALS * np.linalg.norm(after[:-1], axis=0)
+        return bool((np.linalg.norm(step, axis=0) <= limit).all())
+
+    @staticmethod
+    def may_have_stalled(weights: Array) -> bool:
+        """Tell whether an unscaled input may be so large that the pull does not visibly move its weight."""
+        sizes = abs(weights).max(axis=1)
+        of_inputs = sizes[:-1]
+        return bool((of_inputs[of_inputs > 0] < _TINY_WEIGHT * sizes.max()).any())
+
+    def standardised_weights(self, estimator: Any) -> Array:
+        """Return the weights of an estimator as the matrix for standardised inputs."""
+        mean, deviation = self._input_scale(estimator)
+        coefficients = np.atleast_2d(estimator.coef_)
+        return np.vstack([(coefficients * deviation).T, estimator.intercept_ + coefficients @ mean])
+
+    def _load_standardised(self, estimator: Any, weights: Array) -> None:
+        """Give an estimator the weights of a matrix like that of `standardised_weights`."""
+        mean, deviation = self._input_scale(estimator)
+        coefficients = weights[:-1].T / deviation
         estimator.coef_ = coefficients.reshape(estimator.coef_.shape)
         if estimator.fit_intercept:
-            estimator.intercept_ = (answer[-1] - coefficients @ mean).reshape(np.shape(estimator.intercept_))
+            estimator.intercept_ = (weights[-1] - coefficients @ mean).reshape(np.shape(estimator.intercept_))
 
-    def _input_scale(self, estimator: Any, l2: float) -> tuple[Array, Array]:
-        """Return the means and divisors of the inputs. The pull is then no weaker than the penalty `l2`."""
+    def _input_scale(self, estimator: Any) -> tuple[Array, Array]:
+        """Return the means and divisors of the inputs. The pull is then no weaker than the L2 penalty."""
+        l2 = float(np.mean(_penalties(estimator)[1]))
         mean, deviation = np.broadcast_to(self._inputs, (2, estimator.n_features_in_))
         if not estimator.fit_intercept:
             deviation = np.hypot(mean, deviation)
             mean = np.zeros_like(mean)
         is_constant = deviation <= 1e-9 * abs(mean)
         variance = np.where(is_constant, 1.0, deviation**2)
-        if self._rows:
+        if self._penalises_mean:
+            variance = variance + l2 / self._pull
+        elif self._rows:
             variance = variance + l2 / (self._rows * self._pull)
         return mean, np.sqrt(variance)
 
@@ -161,67 +250,11 @@ class Consensus:
         self.has_answered = state_dict["has_answered"]
 
 
-@dataclass(frozen=True)
-class _LocalProblem:
-    """The weights `w` that minimise `mean loss + l1 |w| + l2 w² / 2 + pull (w - centre)² / 2`."""
-
-    #: the standardised inputs, and a column for the intercept
-    design: Array
-    centre: Array
-    pull: float
-    l1: Array
-    l2: Array
-
-    def fit_numbers(self, y: Array) -> Array:
-        """Return the weights for half the squared error. `y` has a column for each target."""
-        gram = self.design.T @ self.design / len(y)
-        right_sides = self.design.T @ y / len(y) + self.pull * self.centre
-        diagonals = np.broadcast_to(self.l2 + self.pull, right_sides.shape)
-        targets = zip(diagonals.T, right_sides.T, strict=True)
-        return np.column_stack(
-            [np.linalg.solve(gram + np.diag(diagonal), side) for diagonal, side in targets]
-        )
-
-    def fit_classes(self, one_hot: Array, row_weights: Array, start: Array) -> Array:
-        """Return the weights for the cross entropy. Of two classes, only the second has an output."""
-        outputs = start.shape[1]
-        shares = row_weights[:, None] / len(one_hot)
-
-        def smooth_part(flat: Array) -> tuple[float, Array]:
-            check_cancelled()
-            weights = flat.reshape(start.shape)
-            logits = np.zeros(one_hot.shape)
-            logits[:, -outputs:] = self.design @ weights
-            logs = log_softmax(logits, axis=1)
-            errors = shares * (np.exp(logs) - one_hot)
-            distance = weights - self.centre
-            penalty = (self.l2 * weights**2 + self.pull * distance**2).sum() / 2
-            value = penalty - (shares * logs)[one_hot].sum()
-            gradient = self.design.T @ errors[:, -outputs:] + self.l2 * weights + self.pull * distance
-            return value, gradient.ravel()
-
-        l1 = np.broadcast_to(self.l1, start.shape).ravel()
-        return _minimise(smooth_part, l1, start.ravel()).reshape(start.shape)
-
-
-def _minimise(smooth_part: Callable[[Array], tuple[float, Array]], l1: Array, start: Array) -> Array:
-    """Minimise `smooth_part(w) + l1 |w|`, where the function returns its value and its gradient."""
-    if not l1.any():
-        return np.asarray(minimize(smooth_part, start, jac=True, method="L-BFGS-B").x)
-
-    def of_signed_parts(parts: Array) -> tuple[float, Array]:  # in these, the penalty is smooth too
-        positive, negative = parts.reshape(2, -1)
-        value, gradient = smooth_part(positive - negative)
-        return value + float(l1 @ (positive + negative)), np.concatenate([l1 + gradient, l1 - gradient])
-
-    first = np.concatenate([start, -start]).clip(0)
-    found = minimize(of_signed_parts, first, jac=True, method="L-BFGS-B", bounds=Bounds(0, np.inf))
-    positive, negative = found.x.reshape(2, -1)
-    return np.asarray(positive - negative)
-
-
 def _penalties(estimator: Any) -> tuple[float, float | Array]:
-    """Return the factors of `|w|` and `w² / 2` that an estimator adds to the sum of all losses."""
+    """Return the factors of `|w|` and `w² / 2` that an estimator adds to the sum or mean of all losses."""
+    if penalises_mean_loss(estimator):
+        ratio = getattr(estimator, "l1_ratio", 0.0)
+        return ratio * estimator.alpha, (1 - ratio) * estimator.alpha
     if not is_logistic(estimator):
         return 0.0, np.asarray(getattr(estimator, "alpha", 0.0), float)
     penalty = getattr(estimator, "penalty", "")  # since scikit-learn 1.8, `l1_ratio` and `C` suffice
@@ -235,7 +268,11 @@ def _penalties(estimator: Any) -> tuple[float, float | Array]:
 
 
 def _row_weights(estimator: Any, one_hot: Array) -> Array:
-    """Return each row's weight by the estimator's `class_weight`. "balanced" counts this client's rows."""
+    """Return each row's weight by the estimator's `class_weight`. "balanced" counts this client's rows.
+
+    The share of a class that the client lacks does not go to its other classes, unlike in a client's lone
+    fit. Otherwise, the healthy rows of a site without ill patients would count twice as much as elsewhere.
+    """
     if estimator.class_weight == "balanced":
         by_class = len(one_hot) / (one_hot.shape[1] * one_hot.sum(axis=0).clip(1))
     else:

@@ -17,6 +17,7 @@ from sklearn.utils.class_weight import compute_sample_weight
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.models.arrays import as_labels, as_metrics
 from roleml.library.models.consensus import Consensus, is_least_squares
+from roleml.library.models.estimator_options import build_estimator, has_sklearn_options
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.pipelines import Steps
 from roleml.library.models.turns import fit_turn
@@ -140,7 +141,9 @@ class EstimatorModel:
             TypeError: the estimator cannot go on training, or is for another task.
         """
         template = as_definition(estimator)
-        if not isinstance(template, BaseEstimator):
+        if has_sklearn_options(template):
+            template = build_estimator(template, with_objects(dict(arguments or {})))
+        elif not isinstance(template, BaseEstimator):
             template = template(**with_objects(dict(arguments or {})))
         self._steps: Steps | None = None
         if isinstance(template, Pipeline):
@@ -157,9 +160,9 @@ class EstimatorModel:
         else:
             self._labels = as_labels(classes)
         self._has_closed_form = is_least_squares(template) and fit is None
-        self._consensus = None
-        if consensus is not None and consensus["clients"] != 1:
-            self._consensus = Consensus(template, **consensus)
+        #: None unless the model takes part in a fit on all rows
+        self.consensus = None if consensus is None else Consensus(template, **consensus)
+        self._consensus = self.consensus if consensus and consensus["clients"] != 1 else None
         self._blank = self._initialise_weights(clone(template), features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(template, "loss", "") != "poisson"
         if scale and standardises:

@@ -28,6 +28,8 @@ TOTALS = (TOTAL_BYTES, TOTAL_SECONDS, TOTAL_SAMPLES)
 WORST_CLIENTS = "worst_clients"
 #: The actors of the clients that have not answered the test whose scores an entry has.
 UNTESTED = "untested"
+#: The kinds of the caveats that a coordinator has found about its result.
+CAVEATS = "caveats"
 #: Numbers about the work itself, which say nothing about its quality.
 OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", *TOTALS)
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.

@@ -23,7 +23,7 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.parameters import params_to_read
-from roleml.library.recorder.entries import WORST_CLIENTS, untested_values
+from roleml.library.recorder.entries import CAVEATS, WORST_CLIENTS, untested_values
 from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
@@ -33,6 +33,7 @@ from roleml.library.rounds.participation import Participation, UnreachableQuorum
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
+from roleml.library.rounds.solver import Solver, is_estimator, is_solved
 from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.stored_scores import Measurement, StoredScores
 from roleml.library.rounds.stored_weights import StoredWeights
@@ -121,6 +122,7 @@ class BaseCoordinator(Role):
         self.__finished: dict[str, Any] | None = None
         #: the arguments of the last run; None if an earlier version began it
         self.__arguments: list[Any] | None = None
+        self.__solver = Solver()
         self.__stored_scores = StoredScores()
         self.__stored_weights = StoredWeights(lambda: self.model)
         #: False in a round that `validate_every` leaves out
@@ -136,6 +138,7 @@ class BaseCoordinator(Role):
             "arguments": self.__arguments,
             "algorithm": saved_state(self.algorithm),
             "updates": self.updates.state_dict(),
+            **({} if self.__solver.mean is None else {"solver": dict(vars(self.__solver))}),
             **self.__stored_scores.state_dict(),
             **self.__stored_weights.state_dict(),
         }
@@ -146,6 +149,7 @@ class BaseCoordinator(Role):
             self.updates.load_state_dict(state_dict["updates"])
         self.__finished = state_dict.get("finished")
         self.__arguments = state_dict.get("arguments")
+        self.__solver = Solver(**state_dict.get("solver", {}))
         self.__stored_scores.load_state_dict(state_dict)
         if state_dict["progress"] is not None:
             self._progress = self._interrupted = Progress.of_state(state_dict["progress"])
@@ -191,7 +195,9 @@ class BaseCoordinator(Role):
 
     def _leave_best_so_far(self) -> dict[str, Any] | None:
         """Load the best model of a cancelled run, and return its metrics: see `leave_best_so_far`."""
-        return (self._progress or self.__last).leave_best(self.model(), private=self.updates.private)
+        progress = self._progress or self.__last
+        self.__conclude_fit(progress)
+        return progress.leave_best(self.model(), private=self.updates.private)
 
     # the task `run` of a subclass calls these three
 
@@ -252,7 +258,7 @@ class BaseCoordinator(Role):
             unmoved = None
         else:
             unmoved = UnmovedWeights(self.model(), self._merging, self.logger)
-        while progress.rounds_done < rounds and (reason := self.goal.reached(progress)) is None:
+        while progress.rounds_done < rounds and (reason := self.__reason_to_stop(progress)) is None:
             self._round_runner.absences.limit(self.__time_left_s(progress))
             try:
                 this = train(progress)
@@ -272,6 +278,8 @@ class BaseCoordinator(Role):
             self.__shortest_round_s = min(this.seconds, self.__shortest_round_s or this.seconds)
             self._round_tests.read_answers(this, progress)
             self.__renew_stored_scores(progress)
+            if is_solved(self.model()):
+                self.__solver.complete_round(self.model(), this)
             self.__is_due = self.goal.is_measurement_due(progress.rounds_done, this.shown, rounds)
             with measuring():
                 self._test(this)
@@ -292,7 +300,28 @@ class BaseCoordinator(Role):
             self.__measure_last_round(progress)
         return self.__end_run(progress, rounds, reason)
 
+    def __reason_to_stop(self, progress: Progress) -> str | None:
+        """Return why the run ends before its next round, or None if it continues."""
+        return self.__solver.reason_to_stop(self.model()) or self.goal.reached(progress)
+
+    def __conclude_fit(self, progress: Progress) -> None:
+        """Choose the last round of a solver, and log the caveats of an estimator's fit."""
+        model = self.model()
+        if not progress.rounds_done or not is_estimator(model):
+            return
+        if is_solved(model) and (progress.best or progress.clients_validate):
+            value = progress.best.value if progress.best else math.nan
+            progress.best = Best(progress.rounds_done - 1, value, progress.result or {}, model.get_params())
+            progress.runner_up = None
+        kinds = self.__solver.caveats(model, self.updates)
+        if kinds and self._merges_clients():
+            self.metrics.log(progress.rounds_done, **{CAVEATS: [kind.value for kind in kinds]})
+
     # hooks
+
+    def _merges_clients(self) -> bool:
+        """Return False if each model is trained by a single client."""
+        return len(self._clients.all()) > 1
 
     def _before_rounds(self) -> None:
         """Prepare a run, or the rest of an interrupted one."""
@@ -438,6 +467,7 @@ class BaseCoordinator(Role):
         if progress is None:
             progress = self._progress = Progress()
             self.__stored_scores.forget()
+            self.__solver = Solver()
             self.save_checkpoint()
         else:
             self.logger.info("continuing with round %d", progress.rounds_done + 1)
@@ -492,7 +522,7 @@ class BaseCoordinator(Role):
 
     def __add_to_progress(self, this: Round, progress: Progress) -> None:
         """Add a round to the progress, and keep its model if it is the best so far."""
-        if self.algorithm.partial is True:
+        if self.algorithm.partial is True or is_solved(self.model()):
             result: dict[str, Any] | None = this.measured
         else:
             result = this.result
@@ -516,6 +546,7 @@ class BaseCoordinator(Role):
 
     def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
         """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
+        self.__conclude_fit(progress)
         if self.keeps_checkpoints:  # with the last model, if the best one replaces it
             params = progress.best and copy_to_disk(params_to_read(self.model()))
             self.__finished = {"rounds": rounds, "progress": progress.to_state(), "params": params}
@@ -535,6 +566,8 @@ class BaseCoordinator(Role):
             self.metrics.log(progress.rounds_done, **tested, **self.__testers_of(tested), chosen_step=step)
             result = {**(result or {}), **tested, "round": step - 1}
         if self.__baselines is not None:
+            if is_solved(self.model()):
+                rounds = progress.rounds_done
             with measuring():
                 compared = self.__baselines.compare(self.model(), rounds, self.goal, self._scored_models())
             result = {**(result or {}), "baselines": compared}

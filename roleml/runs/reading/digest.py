@@ -9,7 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from roleml.core.context import RoleInstanceID
+from roleml.library.caveats import Caveat, read_caveats
 from roleml.library.recorder.entries import (
+    CAVEATS,
     CHOSEN_STEP,
     PARTICIPANTS,
     STEPS,
@@ -34,7 +36,7 @@ LATE_S = 0.25
 #: The number of rounds by which the entries of a participant may be behind in the file.
 _MOST_BEHIND = 100
 #: An entry with one of these values tells of the run as a whole.
-_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED))
+_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS))
 
 
 class Span(NamedTuple):
@@ -102,6 +104,8 @@ class Digest:
     contributions: Mapping[str, int] = field(default_factory=dict)
     #: the curves with all steps, which an `exact` digester gives in place of `curves`
     exact_curves: Curves | None = None
+    #: the caveats that the coordinator has logged at the end of the run
+    caveats: Sequence[Caveat] = ()
 
     @property
     def is_federated(self) -> bool:
@@ -170,6 +174,7 @@ class Digester:
         self._total_seconds: float | None = None
         self._testers: dict[int, Testers] = {}
         self._contributions = ContributionCounter()
+        self._caveats: Sequence[Caveat] = ()
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -190,6 +195,10 @@ class Digester:
         self._curves.add(entry)
         if self._exact and _OF_COORDINATORS.isdisjoint(entry.values):
             return  # most entries are the clients', of which a comparison needs only the curves
+        if isinstance(entry.values.get(CAVEATS), list):
+            self._caveats = read_caveats([{"kind": kind} for kind in entry.values[CAVEATS]])
+        elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
+            self._caveats = ()
         self._add_testers(entry)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
@@ -251,4 +260,5 @@ class Digester:
             dict(self._testers),
             self._contributions.by_actor(),
             self._curves if self._exact else None,
+            self._caveats,
         )

@@ -9,6 +9,7 @@ from typing import Any
 from roleml.library.caveats import Caveat, CaveatKind, merge_caveats
 from roleml.library.recorder.entries import CHOSEN_STEP, OF_THE_WORK
 from roleml.library.recorder.progress import Step
+from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
@@ -19,6 +20,9 @@ from roleml.runs.reading.result import Cost, Privacy, RunResult, Site
 from roleml.runs.reading.scores import Scores
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.shared.collections.nested import mapping_at, value_at
+
+#: A loss that has fallen by less than this share is as good as unchanged.
+_LEAST_FALL = 0.001
 
 
 @dataclass(frozen=True)
@@ -47,6 +51,10 @@ class Interpretation:
             for name, own in mapping_at(returned, "by_client").items():
                 by_client[name] = None if own is None else Scores.of(own)
         metrics = [value_at(role, "options", "metric") for role in self._leading_roles()]
+        metric = next(filter(None, metrics), None)
+        caveats = self._caveats(scores, classes, testers.missing)
+        if chosen_round == (self._option("validate_every") or 1) and self._has_loss_fallen(returned, metric):
+            caveats.append(Caveat(CaveatKind.FIRST_ROUND_CHOSEN))
         return RunResult(
             chosen_round=chosen_round,
             scores=scores,
@@ -56,12 +64,12 @@ class Interpretation:
             classes=classes,
             contributions=self._contributions(),
             starts_from_checkpoint="starts_from" in self.run.details,
-            caveats=self._caveats(scores, classes, testers.missing),
+            caveats=caveats,
             cost=self._cost(),
             privacy=self._privacy(scores),
             baselines=baselines_in(returned),
             sites=list(self._sites()),
-            metric=next(filter(None, metrics), None),
+            metric=metric,
             is_from_scripts=any(role.get("class") == "script-coordinator" for role in self._leading_roles())
             or bool(self._option("script")),
             server_has_data=any(value_at(role, "impl", "dataset") for role in self._leading_roles()),
@@ -127,7 +135,7 @@ class Interpretation:
 
     def _caveats(self, scores: Scores, classes: Sequence[str], untested: Sequence[str]) -> list[Caveat]:
         """Return the stored caveats, and those that the scores show. `untested` are actors of clients."""
-        caveats = list(self.notes.caveats)
+        caveats = [*self.notes.caveats, *self.digest.caveats]
         headline = scores.headline
         absent = tuple(classes[index] for index in headline.classes_without_samples() if index < len(classes))
         if absent:
@@ -138,6 +146,17 @@ class Interpretation:
         if untested or lacks_a_site:
             caveats.append(Caveat(CaveatKind.SITES_NOT_TESTED, sites=tuple(untested)))
         return merge_caveats(replace(each, sites=tuple(map(self._name_of, each.sites))) for each in caveats)
+
+    def _has_loss_fallen(self, returned: Mapping[str, Any], metric: object) -> bool:
+        """Tell whether a later round had a lower validation loss than the one that another metric chose."""
+        if not isinstance(metric, str) or plain_name(metric) == "loss":
+            return False
+        name = f"{CLIENTS}val_loss" if metric.startswith(CLIENTS) else "val_loss"
+        chosen = returned.get(name)
+        if not isinstance(chosen, float):
+            return False
+        clearly_lower = chosen - _LEAST_FALL * abs(chosen)
+        return any(step.metrics.get(name, chosen) < clearly_lower for step in self.digest.progress.steps)
 
     def _cost(self) -> Cost | None:
         if "seconds" not in self.outcome:

@@ -1,0 +1,149 @@
+"""Rounds as the solver of a linear model: their end, their result, and the caveats of other fits."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pytest
+from sklearn.base import clone
+from sklearn.linear_model import (
+    ElasticNet,
+    HuberRegressor,
+    Lasso,
+    LogisticRegression,
+    PoissonRegressor,
+    TweedieRegressor,
+)
+
+from roleml import federated
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.needed_features import needed_features
+from roleml.runs.reading.reader import Reader
+from tests.federated.hospital_tables import TABLES, hospitals, largest_error
+
+pytestmark = pytest.mark.slow
+
+
+def train(model: Any, data: Any, **options: Any) -> federated.Trained:
+    return federated.train(model, data, quiet=True, **options)
+
+
+def kinds(run: federated.Trained) -> list[str]:
+    return [caveat.kind.value for caveat in run.caveats]
+
+
+def site(seed: int) -> tuple[Any, Any]:
+    """Return rows whose first input is a treatment that only every second site uses."""
+    random = np.random.default_rng(seed)
+    rows = 60 + 50 * seed
+    x = np.column_stack([np.full(rows, seed % 2), random.normal(size=(rows, 4)) * [3, 1, 1, 1]])
+    return x, 12 + x @ [4, 0.3, -1, 0, 0] + random.normal(size=rows)
+
+
+TREATED = [site(seed) for seed in range(4)]
+SMALL = hospitals(3)
+
+
+@pytest.mark.check
+@pytest.mark.parametrize("seed", range(len(TABLES)))
+def test_default_options_give_the_logistic_regression_of_all_rows(seed: int) -> None:
+    run = train(LogisticRegression(), hospitals(seed))
+    assert largest_error(run.model, *run.data.arrays("train")) < 0.1
+    assert run.result["round"] < 200
+    assert not kinds(run)
+
+
+def test_a_solver_runs_the_given_rounds_and_returns_the_last(caplog: Any) -> None:
+    run = train(LogisticRegression(), SMALL, rounds=45, metric="loss")
+    assert run.result["round"] == 44
+    assert largest_error(run.model, *run.data.arrays("train")) < 0.1
+    assert not kinds(run)
+    assert "'metric' is measured, but chooses no round" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("model", "options"),
+    [
+        (Lasso(0.15), {}),
+        (Lasso(0.15, positive=True), {"architecture": "hierarchy"}),
+        (ElasticNet(0.3), {"updates": "secure-sum"}),
+        (PoissonRegressor(), {}),
+    ],
+    ids=str,
+)
+def test_penalised_regressions_have_the_weights_and_zeros_of_all_rows(model: Any, options: Any) -> None:
+    run = train(model, TREATED, **options)
+    x, y = (each.astype(float) for each in run.data.arrays("train"))
+    right = clone(model).set_params(tol=1e-8).fit(x, y)
+    np.testing.assert_allclose(run.model.coef_, right.coef_, atol=1e-3)
+    np.testing.assert_array_equal(run.model.coef_ == 0, right.coef_ == 0)
+    np.testing.assert_allclose(federated.load(run.folder).predict(x), right.predict(x), atol=0.02)
+    assert not kinds(run)
+
+
+def test_an_approximate_lasso_keeps_its_rounds_and_the_effect_between_sites() -> None:
+    run = train(Lasso(0.05, positive=True), TREATED, deadline_s=600, validation=0)
+    assert (run.result["round"], kinds(run)) == (9, ["fit-approximate"])
+    assert run.model.coef_[0] > 3
+    assert run.model.coef_[2] == 0
+
+
+@pytest.mark.parametrize(
+    "options", [{"per_round": 2}, {"updates": "top-k"}, {"updates": "int8"}, {"epsilon": 8}], ids=str
+)
+def test_inexact_means_keep_the_usual_rounds_and_get_a_caveat(options: Any) -> None:
+    run = train(LogisticRegression(), SMALL, validation=0, **options)
+    assert Reader(run.folder).read().result.last_step == 10
+    assert "fit-approximate" in kinds(run)
+
+
+@pytest.mark.parametrize(
+    ("model", "options", "expected"),
+    [
+        (HuberRegressor(), {}, ["fits-averaged"]),
+        (TweedieRegressor(), {"architecture": "hierarchy"}, ["fits-averaged"]),
+        (HuberRegressor(), {"architecture": "gossip"}, ["fits-averaged"]),
+        (HuberRegressor(), {"architecture": "local"}, []),
+        (HuberRegressor(), {"architecture": "pooled"}, []),
+        (Lasso(0.1), {"test": 0, "validation": 0}, ["not-converged"]),
+    ],
+    ids=str,
+)
+def test_a_model_that_is_not_the_fit_on_all_rows_says_why(model: Any, options: Any, expected: Any) -> None:
+    found = kinds(train(model, TREATED, rounds=2, **options))
+    assert [kind for kind in found if kind != "worse-than-baseline"] == expected
+
+
+def test_classes_that_each_client_balances_get_a_caveat() -> None:
+    assert "balanced-by-client" in kinds(train(LogisticRegression(class_weight="balanced"), SMALL, rounds=1))
+
+
+@pytest.mark.parametrize(("metric", "expected"), [(None, ["first-round-chosen"]), ("loss", [])])
+def test_a_first_round_that_wins_while_the_loss_falls_gets_a_caveat(metric: Any, expected: Any) -> None:
+    run = train("mlp", SMALL, rounds=3, normalize=True, metric=metric)
+    assert (run.result["round"] == 0) == bool(expected)
+    assert kinds(run) == expected
+
+
+def test_a_continued_solver_equals_an_undisturbed_one_and_loses_its_caveat() -> None:
+    options = {"checkpoint": "state", "resume": True}
+    assert kinds(train(ElasticNet(), TREATED[:2], rounds=3, **options)) == ["not-converged"]
+    continued = train(ElasticNet(), TREATED[:2], rounds=50, **options)
+    np.testing.assert_array_equal(
+        continued.model.coef_, train(ElasticNet(), TREATED[:2], rounds=50).model.coef_
+    )
+    assert not kinds(continued)
+
+
+def test_a_converged_run_can_be_resumed_with_more_than_the_usual_rounds() -> None:
+    first = train(LogisticRegression(), SMALL[:2], checkpoint="state")
+    again = train(LogisticRegression(), SMALL[:2], checkpoint="state", resume=True, rounds=20)
+    np.testing.assert_array_equal(again.model.coef_, first.model.coef_)
+    assert again.result["round"] == first.result["round"]
+
+
+@pytest.mark.parametrize("model", [Lasso(), PoissonRegressor()], ids=str)
+def test_sites_that_would_average_their_fits_refuse_the_run(model: Any) -> None:
+    config = experiment_of(model=model, data=TREATED).config
+    assert needed_features(config, None, has_weights=False) == ["Lasso and Poisson models"]
