@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -18,6 +18,7 @@ from roleml.library.architectures.peer import BasePeer, PeerModels
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.shared.accounting.notes import LEARNING
 from roleml.shared.accounting.scopes import Scope, current_scope, measuring, working_for
+from roleml.shared.clock import shared_clock
 from roleml.shared.executors import waiting
 
 #: The least time between the starts of two turns, unless the observer has counted the first. Otherwise,
@@ -27,6 +28,8 @@ PACE_S = 5.0
 PACE_ALONE_S = 1.0
 #: A peer that has heard from nobody for this many turns is cut off, and pauses until it hears from anybody.
 MOST_SILENT_TURNS = 2
+#: A peer that starts during a run warns after this time without a word from the observer.
+WARN_AFTER_S = 10.0
 
 NO_TURNS: Mapping[str, Any] = {"turns": 0, "nbytes": 0, "answer": {}}
 
@@ -39,6 +42,8 @@ class _Limits:
     counted: int
     most_turns: int
     end_s: float
+    #: the values of options such as `lr` in each turn after the counted ones
+    schedules: Mapping[str, Sequence[Any]]
 
 
 class ActivePeer(BasePeer):
@@ -73,6 +78,9 @@ class ActivePeer(BasePeer):
         self._error: BaseException | None = None
         self._is_looping = False
         self._last_began_s = 0.0
+        self.__has_started = False
+        self.__has_met_observer = False
+        self.__cancel_warning: Callable[[], object] | None = None
 
     # for the algorithm
 
@@ -133,9 +141,19 @@ class ActivePeer(BasePeer):
             if pause_s is None or self._limits is None:
                 self._is_looping = False
                 return None
+            self.__follow_schedules(self._limits)
             self._last_began_s = time.monotonic()
             self._current_turn = Cancellation(self._limits.observer, self.id, "turn", "")
             return self._current_turn
+
+    def __follow_schedules(self, limits: _Limits) -> None:
+        """Move on to the next round's options, once the observer has missed a turn."""
+        uncounted = self._totals["turns"] - limits.counted
+        if uncounted > 1:
+            scheduled = {
+                name: values[uncounted] for name, values in limits.schedules.items() if values[uncounted:]
+            }
+            self._training = {**self._training, **scheduled}
 
     def _pause_s(self) -> float | None:
         """Return the time until the next turn, or None if it needs a message from another actor."""
@@ -198,10 +216,16 @@ class ActivePeer(BasePeer):
                 oldest = next(iter(self.inbox))
                 del self.inbox[oldest]
                 self._sender_details.pop(oldest, None)
+        self.__expect_observer()
         self._wake(has_heard=True)
 
     def on_peer(self, peer: RoleInstanceID, change: MemberChange) -> None:
         super().on_peer(peer, change)
+        with self._changed:
+            had_started, self.__has_started = self.__has_started, True
+        if not (had_started or self.__has_met_observer):
+            self.logger.info("%s trains once an observer asks for that", self.id)
+            self.__expect_observer()
         if change in ("lost", "left"):
             self._withdraw_model(peer)
         elif self._silent_turns:
@@ -226,6 +250,28 @@ class ActivePeer(BasePeer):
 
     # for the observer
 
+    def __expect_observer(self) -> None:
+        """Plan a warning if a checkpoint or a neighbour shows that this process has started during a run."""
+        with self._changed:
+            is_waiting = self.__has_started and not self.__has_met_observer
+            if is_waiting and (self.inbox or self._totals["turns"]) and self.__cancel_warning is None:
+                self.__cancel_warning = shared_clock().after(WARN_AFTER_S, self.__warn_of_waiting)
+
+    def __warn_of_waiting(self) -> None:
+        if not is_stopping(self.base):
+            with self.ctx.activate():
+                self.logger.warning(
+                    "%s has started during a run, and takes no turn until the observer asks for one; "
+                    "check that the observer is running",
+                    self.id,
+                )
+
+    def __meet_observer(self) -> None:
+        with self._changed:
+            self.__has_met_observer = True
+            if self.__cancel_warning is not None:
+                self.__cancel_warning()
+
     @Task(expand=True, self_contained=True)
     def report_turns(
         self,
@@ -240,7 +286,15 @@ class ActivePeer(BasePeer):
 
         Without another call, the loop ends after `alone_s`, or when this peer has taken `most_turns`.
         """
+        self.__meet_observer()
         if start["run"] != self.run:
+            if self._totals["turns"] and self.run not in start.get("known_runs", ()):
+                self.logger.warning(
+                    "%s drops its model after %d turns, since the observer has begun a new run. To continue "
+                    "a run after a restart, the observer needs --checkpoint and --resume",
+                    self.id,
+                    self._totals["turns"],
+                )
             self.stop_turns(observer)
         if self._limits is None:
             self._join_run(observer, **start)
@@ -253,7 +307,9 @@ class ActivePeer(BasePeer):
                 self._totals = {**NO_TURNS, **counted}
             self._training = training
             if self._error is None:
-                self._limits = _Limits(observer, counted["turns"], most_turns, time.monotonic() + alone_s)
+                end_s = time.monotonic() + alone_s
+                schedules = start.get("schedules", {})
+                self._limits = _Limits(observer, counted["turns"], most_turns, end_s, schedules)
             self._wake(has_heard=True)
             while self._limits and self._totals["turns"] == counted["turns"]:
                 self._changed.wait()
@@ -272,6 +328,7 @@ class ActivePeer(BasePeer):
 
         Return the trainer's last answer, whose epsilon covers all models that this peer has given away.
         """
+        self.__meet_observer()
         with self._changed:
             self._limits = None
             turn = self._current_turn

@@ -193,6 +193,10 @@ class Coordinator(BaseCoordinator):
         scheduled = {name: schedule(number) for name, schedule in self.__schedules.items()}
         return {"num_epochs": self.epochs, **scheduled, **round_hint(self, number)}
 
+    def _varies_by_round(self) -> bool:
+        """Return True if the clients' training has a schedule, or reads the number of its round."""
+        return bool(self.__schedules or round_hint(self, 0))
+
     def __scheduled_options(self) -> list[str]:
         """Return the options in `schedules`, under the names that a user writes."""
         names = [name for name in self.__schedules if name != "num_epochs"]

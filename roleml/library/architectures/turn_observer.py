@@ -26,6 +26,10 @@ from roleml.shared.deadline import Deadline
 
 #: the longest time for which a peer goes on without its observer
 ALONE_S = 86_400.0
+#: the number of rounds for which a peer gets the values of the run's schedules
+SCHEDULED_ROUNDS = 1000
+#: A peer may always begin one turn while its last report is on the way.
+_LEAST_SHARE = 2
 
 
 class TurnObserver(PeerObserver):
@@ -46,6 +50,10 @@ class TurnObserver(PeerObserver):
         self.__end_s = math.inf
         #: with noise for records, the largest epsilon that a peer's trainer allows
         self.__epsilon_budget = 0.0
+        #: the options of the training in the coming rounds, by round
+        self.__coming_options: dict[int, dict[str, Any]] = {}
+        #: the last two runs of this process
+        self.__runs: list[str] = []
 
     @measuring(messages_only=True)
     def train_round(self, this: Round) -> None:
@@ -70,13 +78,18 @@ class TurnObserver(PeerObserver):
         self.__reports.begin_round(this)
         self.run_asynchronously(self._stop_peers)
         request = self._training_request(this)
-        request["most_turns"] = this.cohort.rounds * (1 if self._limits_turns else len(self.peers.all()))
+        schedules = self.__coming_schedules(this)
+        most_turns = this.cohort.rounds * (1 if self._limits_turns else len(self.peers.all()))
         while self._surplus < len(self.peers.all()) or not this.answers:
             request["alone_s"] = min(ALONE_S, self.__end_s - time.monotonic())
+            share, own_schedules = self.__share_of_peer(this, schedules)
+            # earlier peers accept further values only in `start`
+            request["start"] = {**request["start"], "schedules": own_schedules, "known_runs": self.__runs}
             messages = {}
             for peer in self.__reports.idle():
                 counted = {"turns": self._counted_turns[peer], "nbytes": self._counted_bytes[peer]}
-                if counted["turns"] < request["most_turns"]:
+                if counted["turns"] < most_turns:
+                    request["most_turns"] = min(counted["turns"] + share, most_turns)
                     messages[peer] = Message({**request, "counted": counted}, {})
                 else:
                     self.__reports.exclude(peer)
@@ -86,6 +99,29 @@ class TurnObserver(PeerObserver):
                 self._count_report(answer, this)
             elif self.__reports.is_stalled():
                 break
+
+    def __coming_schedules(self, this: Round) -> dict[str, list[Any]]:
+        """Return the values of each option of the training from this round on, or `{}` without schedules."""
+        if not self._varies_by_round():
+            return {}
+        coming = {}
+        for number in range(this.number, min(this.number + SCHEDULED_ROUNDS, this.cohort.rounds)):
+            try:
+                coming[number] = self.__coming_options.get(number) or self.training_options(number)
+            except (ValueError, TypeError, ArithmeticError, LookupError):
+                break  # the run fails only if it reaches that round
+        self.__coming_options = coming
+        first = coming.get(this.number, {})
+        return {name: [each.get(name, value) for each in coming.values()] for name, value in first.items()}
+
+    def __share_of_peer(
+        self, this: Round, schedules: Mapping[str, list[Any]]
+    ) -> tuple[int, dict[str, list[Any]]]:
+        """Return one peer's share of the remaining turns, and the values of the schedules in these turns."""
+        begun_rounds = math.ceil(self._surplus / max(len(self.peers.all()), 1))
+        remaining = {name: values[begun_rounds:] for name, values in schedules.items()}
+        share = min(map(len, remaining.values()), default=this.cohort.rounds - this.number - begun_rounds)
+        return max(share, _LEAST_SHARE), remaining
 
     def _count_report(self, answer: Answer, this: Round) -> None:
         """Add the turns and bytes that are new in a peer's totals to the round, or record its failure."""
@@ -127,12 +163,25 @@ class TurnObserver(PeerObserver):
             self.call_task_group(peers, "stop-turns", on_result=lambda _, task: task.exception(), wait=False)
 
     def _test_chosen(self, progress: Progress) -> dict[str, Any]:
-        """Also correct the result's epsilon by the turns that no round has counted."""
+        """Add the `turns` to the result, and correct its epsilon by the turns that no round has counted."""
+        turns = self.__taken_turns(progress)
         if not (progress.epsilon or self.__epsilon_budget):  # an own trainer may name no budget
-            return super()._test_chosen(progress)
+            return {**super()._test_chosen(progress), **turns}
         self._cancel_open_calls()
         progress.epsilon = max(progress.epsilon, self.__final_epsilon())
-        return {**super()._test_chosen(progress), "epsilon": progress.epsilon}
+        return {**super()._test_chosen(progress), **turns, "epsilon": progress.epsilon}
+
+    def __taken_turns(self, progress: Progress) -> dict[str, int]:
+        """Return the entry `turns` of the result. Warn if they exceed its rounds by more than one."""
+        turns = self._counted_turns.total()
+        peers = len(self.peers.all().union(self._counted_turns))
+        if turns > (progress.rounds_done + 1) * peers:
+            self.logger.warning(
+                "the peers have taken %d turns instead of %d, since they went on without the observer",
+                turns,
+                progress.rounds_done * peers,
+            )
+        return {"turns": turns} if turns else {}
 
     def __final_epsilon(self) -> float:
         """Stop the peers, and return their largest epsilon. A peer that tells none counts with the budget."""
@@ -154,6 +203,8 @@ class TurnObserver(PeerObserver):
         super()._before_rounds()
         assert self._progress is not None
         self.__end_s = time.monotonic() + (self.goal.max_seconds or math.inf) - self._progress.seconds
+        self.__coming_options = {}
+        self.__runs = [*self.__runs[-1:], self._progress.run]
         if not self._progress.rounds_done:
             self._counted_turns.clear()
             self._counted_bytes.clear()

@@ -51,6 +51,18 @@ class Model:
         return {"loss": -float(self.weights[0]), "accuracy": 1.0}
 
 
+class ModelWithRate(Model):
+    """Also writes the rate of each training to a file of its client."""
+
+    def __init__(self, lr=0.0):
+        super().__init__()
+
+    def train(self, data, lr=0.0, **_):
+        with Path(f"rates-{sum(len(y) for _, y in data)}.txt").open("a") as file:
+            file.write(f"{lr}\n")
+        return super().train(data)
+
+
 class EpidemicPeer(RoundPeer):
     def receivers(self):
         return self.random.sample(self.reachable(), 2)

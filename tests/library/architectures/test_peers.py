@@ -12,10 +12,13 @@ import pytest
 from roleml import federated
 from roleml.cli.main import main
 from roleml.core.context import RoleInstanceID
+from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.architectures import ActivePeer
 from roleml.library.architectures.gossip import Peer
+from roleml.library.architectures.turn_observer import TurnObserver
 from roleml.runs.account.stored import StoredAccount
+from tests.actors import DEADLINE_S, Actors, Probe, at
 from tests.library.architectures import peers
 from tests.library.architectures.absent import DAY_S, kind
 from tests.library.architectures.peers import DATA, SIZES, own_values, trained
@@ -96,17 +99,76 @@ def test_the_peers_go_on_without_the_observer_which_then_catches_up():
 @pytest.mark.parametrize(
     ("seconds", "options", "turns"),
     [
-        (10, {"rounds": 3}, 3 * 2),
+        (10, {"rounds": 3}, 3),
         (10, {"rounds": 99, "max_seconds": 45}, 5),
         (20_000, {"rounds": 99, "max_seconds": 2 * DAY_S}, 5),
     ],
-    ids=["all turns of the run", "max_seconds", "a day"],
+    ids=["its share of the turns", "max_seconds", "a day"],
 )
 def test_a_peer_without_an_observer_ends_by_itself(seconds, options, turns):
     devices = {"observer": {"online": [[0, 5], [9 * DAY_S, None]]}, "client.*": device(seconds)}
     run = train(PUSH, devices, clients=2, **options)
     assert sum(start < 8 * DAY_S for start in starts_of(1)) == turns
     assert run.metrics[-1]["total_bytes"] == 2 * turns * peers.MODEL_BYTES
+    assert run.result["turns"] == 2 * turns
+
+
+def test_peers_without_an_observer_take_the_remaining_turns_with_their_rates(monkeypatch):
+    monkeypatch.setattr(peers, "Model", peers.ModelWithRate)
+    schedule = [1 / number for number in range(1, 13)]
+    devices = {"observer": {"online": [[0, 25], [900, None]]}, "client.*": device(10)}
+    run = train(PUSH, devices, clients=3, rounds=12, lr=schedule)
+    assert run.result["turns"] == 36
+    for client in (1, 2, 3):
+        assert sum(start < 800 for start in starts_of(client)) == 12
+        assert np.loadtxt(f"rates-{SIZES[client - 1]}.txt")[4:12].tolist() == schedule[4:]
+
+
+def test_turns_beyond_the_rounds_are_named():
+    """The slow peer has got its share at the start, and the fast one has taken most turns since."""
+    devices = {"observer": {"online": [[0, 95], [2000, None]]}, "client1": device(10), "client2": device(100)}
+    run = train(PUSH, devices, clients=2, rounds=8)
+    taken = sum(start < 1900 for client in (1, 2) for start in starts_of(client))
+    assert run.result["turns"] == taken
+    assert f"taken {taken} turns instead of 16" in (run.folder / "logs.jsonl").read_text()
+
+
+@pytest.mark.parametrize("checkpoint", [None, "saved"])
+@pytest.mark.parametrize("is_away", [False, True])
+def test_a_restarted_peer_warns_if_it_waits_for_the_observer(is_away, checkpoint):
+    devices = {"client1": {**device(10), "running": [[0, 35], [42, None]]}, "client.*": device(10)}
+    if is_away:
+        devices["observer"] = {"online": [[0, 25], [200, None]]}
+    run = train(peers.Hermits, devices, clients=3, rounds=9, checkpoint=checkpoint)
+    log = (run.folder / "logs.jsonl").read_text()
+    assert log.count("takes no turn until the observer") == is_away
+    assert "restored no state" not in log
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_peer_warns_if_a_restarted_observer_makes_it_drop_its_model(restarts, caplog, request):
+    actors = Actors()
+    request.addfinalizer(actors.stop)
+
+    def start_observer():
+        members = {"client": ["client1/trainer"], "peer": ["client1/peer"]}
+        actor = actors.make("observer", {"coordinator": TurnObserver(rounds=2)}, relationships=members)
+        actor.implement_element("coordinator", "model", ElementImplementation(impl=peers.Model()))
+        actor.start()
+        return actor
+
+    user = Probe()
+    client = actors.make("client1", {"trainer": peers.EpochTrainer(), "peer": peers.Hermit(), "user": user})
+    client.implement_element("trainer", "model", ElementImplementation(impl=peers.Model()))
+    client.implement_element("trainer", "dataset", ElementImplementation(impl=DATA[:1]))
+    client.start()
+    observer = start_observer()
+    user.call_task(at("observer/coordinator"), "run").result(DEADLINE_S)
+    if restarts:
+        observer.kill()
+        start_observer()
+    user.call_task(at("observer/coordinator"), "run").result(DEADLINE_S)
+    assert caplog.text.count("client1/peer drops its model after") == restarts
 
 
 @pytest.mark.extra
