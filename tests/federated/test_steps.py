@@ -141,6 +141,16 @@ def test_each_client_keeps_its_own_scale_through_overflows_and_a_resume() -> Non
     assert_same(train_in_order(network, clients, checkpoint="state", resume=True, **options).model, expected)
 
 
+@pytest.mark.parametrize("overflows", [True, False])
+def test_a_warning_names_fp16_if_small_clients_lose_their_steps(overflows: bool) -> None:
+    clients = [(x[:16], 1e4 * x[:16, :3]) if overflows else (x, x[:, :3] / 100) for x, _ in CLIENTS]
+    run = train_in_order(network, clients, precision="fp16", scale_target=False)
+    log = (run.folder / "logs.jsonl").read_text()
+    assert torch.equal(flat(run.model), flat(network())) == overflows
+    assert log.count("fp16 has skipped most") == overflows
+    assert "learning rate" not in log
+
+
 def test_a_module_with_named_inputs_follows_the_recipe() -> None:
     class Halves(nn.Module):
         def __init__(self) -> None:

@@ -49,10 +49,10 @@ class UnmovedWeights:
         self._digests = {}
         if unmoved and not self._moved:
             self._logger.warning(
-                "round %d has changed no weight of the model (%s); check that the learning rate is not 0, "
-                "and that the training steps an optimiser of the model that it gets, not of another copy",
+                "round %d has changed no weight of the model (%s); %s",
                 this.shown,
                 some_of(list(map(str, unmoved))),
+                _advice_for(model),
             )
         elif names := self._unexplained_weights(unmoved):
             self._logger.warning(
@@ -78,6 +78,16 @@ def _partner_of(name: str) -> str | None:
     if name.endswith("weight"):
         return name.removesuffix("weight") + "bias"
     return None
+
+
+def _advice_for(model: Any) -> str:
+    """Return the likely cause of a round that has changed no weight."""
+    if "gradient_scaler" in getattr(model, "saved_parts", dict)():
+        return "with fp16, each client may skip its first steps; if that goes on, use 'precision: bf16'"
+    return (
+        "check that the learning rate is not 0, and that the training steps an optimiser of the model that "
+        "it gets, not of another copy"
+    )
 
 
 def _entries_of(model: Any) -> Mapping[str, Any]:

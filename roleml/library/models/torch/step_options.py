@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import math
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -10,9 +12,31 @@ from typing import Any
 import torch
 from torch import nn
 
+from roleml.core.logs import warn_once
 from roleml.shared.errors import option_error
 
+logger = logging.getLogger("roleml.models")
+
 _HALF_TYPES = {"bf16": torch.bfloat16, "fp16": torch.float16}
+
+
+class _CountingScaler(torch.GradScaler):
+    """The scaler of one epoch, which counts its steps without waiting for the device."""
+
+    def __init__(self, device: str, state: dict[str, Any]) -> None:
+        super().__init__(device)
+        if state:
+            self.load_state_dict(state)
+        self._first_scale = self.get_scale()
+        self._steps = 0
+
+    def update(self, new_scale: float | torch.Tensor | None = None) -> None:
+        self._steps += 1
+        super().update(new_scale)
+
+    def has_skipped_most(self) -> bool:
+        """Return True if most of the steps have overflowed. Each of those has halved the scale."""
+        return self._steps > 0 and self.get_scale() <= math.ldexp(self._first_scale, -(self._steps // 2 + 1))
 
 
 @dataclass
@@ -78,15 +102,19 @@ class StepOptions:
         """Return a scaler for one epoch, or None without `fp16`. Afterwards, pass it to `keep_scale`."""
         if self.precision != "fp16":
             return None
-        scaler = torch.GradScaler(torch.device(device).type)
-        if self._scaler_state:
-            scaler.load_state_dict(self._scaler_state)
-        return scaler
+        return _CountingScaler(torch.device(device).type, self._scaler_state)
 
     def keep_scale(self, scaler: torch.GradScaler | None) -> None:
-        """Remember the state of an epoch's scaler, with which the next one begins."""
+        """Remember the state of an epoch's scaler for the next one. Warn if it has skipped many steps."""
         if scaler is not None:
             self._scaler_state = scaler.state_dict()
+        if isinstance(scaler, _CountingScaler) and scaler.has_skipped_most():
+            warn_once(
+                logger,
+                "fp16 has skipped most of the steps of a client's epoch, since the gradients "
+                "overflowed. Each client's scaler skips steps until its scale fits, so a client with few "
+                "steps in the whole run learns little; if the scores are poor, use 'precision: bf16' or none",
+            )
 
     def saved_parts(self) -> dict[str, Any]:
         """Return the entry for a model's `saved_parts`, or `{}` if there is no scaler."""
