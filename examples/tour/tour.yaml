@@ -1,4 +1,5 @@
-# Four actors for docs/deploy/broker.md. The trainers come first, since the server calls them at once.
+# Four actors for docs/deploy/broker.md.
+wait_for_members_s: 600  # so they can start in any order
 profiles:
   - name: client1
     roles: {trainer: {class: tour.Trainer, options: {target: 2}}}

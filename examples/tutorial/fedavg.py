@@ -290,14 +290,14 @@ laptop = {
 }
 
 
-# %% [markdown] Build the actors, then start them. A role must be ready before others call it, so the laptop
-# is last. Its experimenter starts the run.
+# %% [markdown] Build the actors, then start them. With `wait_for_members_s`, any order is right: the
+# experimenter on the laptop starts the run when the server is there.
 
 
 # %%
 def build(config: dict[str, Any]) -> rml.Actor:
     builder = rml.ActorBuilder()
-    builder.load_config({**config, "log_console_level": "WARNING"})
+    builder.load_config({**config, "wait_for_members_s": 60, "log_console_level": "WARNING"})
     return builder.build()
 
 

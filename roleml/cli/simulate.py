@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from roleml.cli.command import at_least, setting
+from roleml.cli.command import at_least, positive, setting
 from roleml.cli.launch import add_checkpoints, broker_url, checkpoints_of, chosen_broker
 from roleml.cli.watching import add_recording, add_tracking, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
@@ -68,6 +68,7 @@ def register(commands: Any) -> None:
     )
     add("--devices", metavar="FILE", help="YAML file with device profiles; overrides the configuration")
     add_clock(parser)
+    add_start_times(parser)
     add_simulation_broker(parser)
     add(
         "-w",
@@ -122,6 +123,16 @@ def add_clock(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def add_start_times(parser: argparse.ArgumentParser) -> None:
+    """Add the option `--start-within`."""
+    parser.add_argument(
+        "--start-within",
+        type=positive,
+        metavar="SECONDS",
+        help="start the actors at random times within this time, which the seed draws (default: in order)",
+    )
+
+
 def add_simulation_broker(parser: argparse.ArgumentParser) -> None:
     """Add the option `--broker` for `carry_out`."""
     parser.add_argument(
@@ -159,6 +170,7 @@ def run(arguments: argparse.Namespace) -> int:
         stack=arguments.stack,
         separate_actors=arguments.separate_actors,
         clock=arguments.clock,
+        start_within_s=arguments.start_within,
         track=arguments.track,
         actor=checkpoints_of(arguments),
     )

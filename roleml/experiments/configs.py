@@ -6,8 +6,9 @@ from collections.abc import Container, Hashable, Iterable, Iterator, Mapping
 from itertools import chain, filterfalse, groupby, islice
 from typing import Any
 
+from roleml.core.actor.starting import WAIT_KEY, with_listeners
 from roleml.core.context import RoleInstanceID
-from roleml.library.conductor.deployment import members_of
+from roleml.library.conductor.deployment import listeners_in, members_of
 from roleml.library.conductor.expansion import RolesByActor
 from roleml.library.conductor.helpers import addresses_in
 from roleml.shared.collections.name_index import NameIndex
@@ -32,6 +33,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
         """Keep the sections of the run configuration `spec`, and work out the order in which actors start."""
         self._shared = shared
         self._conductor = conductor
+        self._listeners = {} if shared.get(WAIT_KEY) is None else listeners_in(spec)
         profiles = spec.get("profiles") or ()
         if not isinstance(profiles, Mapping):
             profiles = dict(addresses_in(profiles))
@@ -70,7 +72,7 @@ class DeployedConfigs(Mapping[str, dict[str, Any]]):
             contacts = self._connections.get(name) or ()
         relationships, links = self.relationships_of(name)
         return {
-            **self._shared,
+            **with_listeners(self._shared, self._listeners.get(name, ())),
             "name": name,
             "contacts": {
                 other: self._addresses.get(other) or ""

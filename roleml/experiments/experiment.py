@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 from roleml.core.actor import rng_state
-from roleml.core.builders.actor import ActorBuilder
+from roleml.core.actor.starting import WAIT_KEY
+from roleml.core.builders.actor import ActorBuilder, with_all_listeners
 from roleml.core.builders.errors import ConfigError
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.configs import CONDUCTOR, MANAGER, DeployedConfigs
@@ -415,6 +416,11 @@ class Experiment:
         return self._options.max_busy_s
 
     @property
+    def start_within_s(self) -> float | None:
+        """The seconds within which the actors start at random times, or None if they start in order."""
+        return self._options.start_within_s
+
+    @property
     def idle_models_mb(self) -> float:
         """The memory that the models of idle simulated clients may use, in MB."""
         return self._options.idle_models_mb
@@ -451,6 +457,7 @@ class Experiment:
         separate_actors: bool | None = None,
         clock: str | None = None,
         stack: int | None = None,
+        start_within_s: float | None = None,
     ) -> Experiment:
         """Return an experiment with other settings. `None` leaves a setting unchanged.
 
@@ -490,6 +497,7 @@ class Experiment:
                 "stack": batch if stack is None else stack,
                 "separate_actors": separate_actors,
                 "clock": clock,
+                "start_within_s": start_within_s,
                 "track": track,
                 "devices": devices,
                 "actor": {**self.actor, **actor} if actor else None,
@@ -620,9 +628,8 @@ class Experiment:
         `warn` gets the warnings from expanding the template, such as a pattern that matches no actor.
         """
         if not self.conducted:
-            return {
-                profile["name"]: {**self._shared_actor_keys, **profile} for profile in self.config["profiles"]
-            }
+            profiles = [{**self._shared_actor_keys, **profile} for profile in self.config["profiles"]]
+            return {profile["name"]: dict(profile) for profile in with_all_listeners(profiles)}
         spec = self.config
         if spec.get("fixed") is not True:
             random.seed(self.seed)
@@ -652,7 +659,8 @@ class Experiment:
     @property
     def _shared_actor_keys(self) -> dict[str, Any]:
         """The configuration keys that every actor gets, such as `src` and `seed`."""
-        return {"src": str(self.path.parent), **shared_keys(self._section)}
+        wait = without_empty({WAIT_KEY: self.config.get(WAIT_KEY)}) if self.is_expanded else {}
+        return {"src": str(self.path.parent), **wait, **shared_keys(self._section)}
 
 
 def _separate_section_options(

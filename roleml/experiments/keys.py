@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -23,6 +24,7 @@ from roleml.core.builders.value_types import (
 )
 from roleml.experiments.device_profiles import DEVICES, ClockKey, SeededNoiseKey, check_simulated
 from roleml.library.conductor.helpers import repeated
+from roleml.library.conductor.types import WAIT_FOR_MEMBERS
 from roleml.runs.defaults import with_defaults
 from roleml.runs.folder import TRACKERS
 from roleml.shared.options import Option
@@ -134,6 +136,14 @@ class ExperimentOptions:
             changes_results=False,
         ),
     ] = 1
+    start_within_s: Annotated[
+        float | None,
+        Option(
+            "start the actors at random times within this many seconds, instead of in their order",
+            minimum=0,
+            config_type=Number("a time in seconds"),
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         """Give `stack` and its old name `batch` the same value."""
@@ -151,6 +161,7 @@ LIST = Record(
         "profiles": Field(
             ListOf(ACTOR, "actor configurations"), "the actors, in the order in which they start"
         ),
+        "wait_for_members_s": WAIT_FOR_MEMBERS,
         "experiment": Field(Anything(), "how to run the actors"),
     },
 )
@@ -194,6 +205,8 @@ def shared_keys(section: Mapping[str, Any]) -> dict[str, Any]:
 def with_all_defaults(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run configuration with the defaults of `experiment` and of all constructors filled in."""
     section = vars(ExperimentOptions(**without_empty(config.get("experiment") or {})))
+    if section["start_within_s"] is None:  # the stored settings of earlier releases must compare equal
+        del section["start_within_s"]
     return dict(with_defaults({**config, "experiment": section}))
 
 
@@ -240,6 +253,8 @@ def check_section(section: Any, marks: Marks | None) -> None:
             "'batch' is the old name of 'stack', which has another value; remove 'batch'",
         )
     check_simulated(section, marks, problems)
+    if not math.isfinite(section.get("start_within_s") or 0):
+        problems.add(("experiment", "start_within_s"), "expected a finite time in seconds", at_value=True)
     _check_clock(section, problems)
     per_actor_keys = ("name", "roles", "relationships")
     for key, value in (section.get("actor") or {}).items():

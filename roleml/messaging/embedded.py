@@ -14,7 +14,7 @@ from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
-from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
 
 Key = TypeVar("Key", bound=Hashable)
@@ -50,6 +50,8 @@ class EmbeddedBroker:
         self._members: dict[str, EmbeddedTransport] = {}
         self._subscribers: dict[tuple[Address, str], dict[str, tuple[EmbeddedTransport, Filters]]] = {}
         self._watchers: dict[str, dict[str, EmbeddedTransport]] = {}
+        #: by channel and follower: the stream to which that has subscribed
+        self._followers: dict[tuple[Address, str], dict[str, int]] = {}
 
     def join(self, member: EmbeddedTransport) -> None:
         with self._lock:
@@ -68,6 +70,9 @@ class EmbeddedBroker:
                 self._drop(self._subscribers, key, member.name)
             for actor in member.watched:
                 self._drop(self._watchers, actor, member.name)
+            for key in member.followed:
+                self._drop(self._followers, key, member.name)
+            member.followed.clear()
             member.subscribed.clear()
             member.watched.clear()
 
@@ -92,6 +97,23 @@ class EmbeddedBroker:
         with self._lock:
             subscribers = list(self._subscribers.get((source, channel), {}).values())
         return [member for member, filters in subscribers if filters is None or passes(stamps, filters)]
+
+    def follow(self, member: EmbeddedTransport, key: tuple[Address, str], stream: int | None) -> None:
+        with self._lock:
+            if self._members.get(member.name) is not member:
+                return
+            if stream is None:
+                self._drop(self._followers, key, member.name)
+                member.followed.discard(key)
+            else:
+                self._followers.setdefault(key, {})[member.name] = stream
+                member.followed.add(key)
+
+    def is_awaited(self, actor: str, roll_call: RollCall) -> bool:
+        with self._lock:
+            followers = self._followers.get(((actor, roll_call.endpoint), roll_call.channel), {})
+            late = (name for name, stream in followers.items() if stream != roll_call.stream)
+            return any(self._members[name].is_online for name in late if name not in roll_call.subscribed)
 
     def watch(self, member: EmbeddedTransport, actor: str) -> None:
         with self._lock:
@@ -144,6 +166,9 @@ class EmbeddedTransport(Transport):
         #: the keys of this member in the broker's tables, which the broker's lock protects
         self.subscribed: set[tuple[Address, str]] = set()
         self.watched: set[str] = set()
+        self.followed: set[tuple[Address, str]] = set()
+        #: false while others see the actor's simulated device as offline
+        self.is_online = True
 
     @property
     def needs_stamps(self) -> bool:
@@ -197,6 +222,12 @@ class EmbeddedTransport(Transport):
     def unsubscribe(self, source: Address, channel: str) -> None:
         self._broker.unsubscribe(self, source, channel)
 
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:
+        self._broker.follow(self, (source, channel), stream)
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        return self._receiver is not None and self._broker.is_awaited(self.name, roll_call)
+
     def watch(self, actor: str) -> None:
         self._broker.watch(self, actor)
 
@@ -210,6 +241,10 @@ class EmbeddedTransport(Transport):
             receiver = watcher._receiver
             if receiver is not None and watcher is not self:
                 receiver.presence(self.name, state)
+        has_reconnected = state is Presence.READY and not self.is_online
+        self.is_online = state is not Presence.DISCONNECTED
+        if has_reconnected and self.subscribed:  # its sources have forgotten it
+            self._sender.presence(self.name, state)
 
     def is_dormant(self, address: Address) -> bool:
         dormant = self._broker.dormant

@@ -47,6 +47,24 @@ class Answer(Enum):
     OFFLINE = "offline"
 
 
+class Remarked(NamedTuple):
+    """The content of an answer, with a short text beside it that actors of earlier releases ignore."""
+
+    value: Any
+    remark: str
+
+
+def with_remark(error: Exception, remark: str) -> Exception:
+    """Return an error with a remark, which tells its caller's runtime more than the error's type."""
+    vars(error)["rml_remark"] = remark
+    return error
+
+
+def remark_of(error: BaseException) -> str:
+    """Return the remark of an error, or an empty string."""
+    return getattr(error, "rml_remark", "")
+
+
 class Envelope(NamedTuple):
     """The metadata of one message.
 
@@ -57,6 +75,7 @@ class Envelope(NamedTuple):
     ``note`` is for accounting.
 
     In an answer, ``sequence`` is a process mark, by which the caller notices a restart, or 0 for none.
+    Its ``key`` is the remark of a `Remarked` value.
     """
 
     kind: Kind

@@ -30,7 +30,7 @@ from roleml.messaging.embedded import EmbeddedTransport
 from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps
-from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -137,19 +137,20 @@ class Gateway:
 
     def _carry_out(self, number: int, method: str, args: tuple[Any, ...], answer: int) -> None:
         error: Exception | None = None
+        value = None
         try:
             if method == "start":
                 transport = EmbeddedTransport(args[0], self._url)
                 transport.start(_Remote(number, self))
                 self._transports[number] = transport
             elif number in self._transports:  # otherwise, it was stopped in the meantime
-                getattr(self._transports[number], method)(*args)
+                value = getattr(self._transports[number], method)(*args)
                 if method == "stop":
                     del self._transports[number]
         except Exception as e:  # noqa: BLE001  # it belongs to the other process
             error = e
         if answer:
-            self.tell(answer, "answer", error)
+            self.tell(answer, "answer", value if error is None else error)
         elif error is not None:
             logger.error("cannot %s for an actor of a worker", method, exc_info=error)
 
@@ -199,7 +200,7 @@ class Link:
         self._on_lost = on_lost
         self._numbers = itertools.count(1)
         self._receivers: dict[int, Receiver] = {}
-        self._answers: dict[int, SimpleQueue[Exception | None]] = {}
+        self._answers: dict[int, SimpleQueue[object]] = {}
         self._lost = False
         threading.Thread(target=self._listen, name="roleml-link", daemon=True).start()
 
@@ -223,15 +224,16 @@ class Link:
         with contextlib.suppress(OSError):  # the link is broken, which `_listen` notices
             self._socket.send((number, method, args, answer))
 
-    def ask(self, number: int, method: str, *args: Any) -> None:
-        """Call a method of an actor's transport in the other process, and wait until it has returned."""
-        answer, outcome = next(self._numbers), SimpleQueue[Exception | None]()
+    def ask(self, number: int, method: str, *args: Any) -> object:
+        """Call a method of an actor's transport in the other process, and return its result."""
+        answer, outcome = next(self._numbers), SimpleQueue[object]()
         self._answers[answer] = outcome
         self.tell(number, method, *args, answer=answer)
-        error = _lost() if self._lost else outcome.get()
+        result = _lost() if self._lost else outcome.get()
         self._answers.pop(answer, None)
-        if error is not None:
-            raise error
+        if isinstance(result, Exception):
+            raise result
+        return result
 
     def close(self) -> None:
         self._socket.close()
@@ -320,6 +322,15 @@ class LinkedTransport(Transport):
     def unsubscribe(self, source: Address, channel: str) -> None:
         self._ask("unsubscribe", source, channel)
 
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:
+        self._ask("follow", source, channel, stream)
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        try:
+            return bool(self._ask("is_awaited", roll_call))
+        except MsgConnectionError:  # no follower can be reached any more
+            return False
+
     def watch(self, actor: str) -> None:
         self._ask("watch", actor)
 
@@ -343,6 +354,5 @@ class LinkedTransport(Transport):
                 self.link.ask(number, "stop")
             self.link.remove(number)
 
-    def _ask(self, method: str, *args: Any) -> None:
-        if self._number:
-            self.link.ask(self._number, method, *args)
+    def _ask(self, method: str, *args: Any) -> object:
+        return self.link.ask(self._number, method, *args) if self._number else None

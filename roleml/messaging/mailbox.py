@@ -18,7 +18,7 @@ from typing import Any
 from roleml.messaging.account import Account, received_bytes, sent_bytes
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
-from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
+from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind, with_remark
 from roleml.messaging.exceptions import (
     CodecError,
     InvocationCancelledError,
@@ -167,12 +167,19 @@ class Mailbox:
         Raises what :meth:`call` raises if nobody takes it: there is no such actor, role or channel. Later
         errors are the outcome of the request.
         """
+        pending = self.try_task(source, target, channel, content, key)
+        if pending.refused:
+            pending.value()
+        return pending
+
+    def try_task(
+        self, source: Address, target: Address, channel: str, content: Any, key: str = ""
+    ) -> Pending:
+        """Work like :meth:`submit`, but return a request that another actor has `refused`."""
         if target[0] != self.name:
             with self._traced(Kind.TASK, source, [target], channel) as trace:
                 (pending,) = self._send_request(Kind.TASK, source, [target], channel, content, trace, key)
             pending.wait(state=Pending.KEPT)
-            if pending.refused:
-                pending.value()
             return pending
         with self._traced(Kind.TASK, source, [target], channel) as trace:
             self.stats.add_call(source, target, channel)
@@ -493,7 +500,8 @@ class Mailbox:
         reason = absence.value
         if absence is Absence.NO_ACTOR and not self.transport.connects_processes:
             reason = _NOT_IN_THIS_PROCESS
-        self._run_later(pending.fail(MsgConnectionError(f"cannot reach {pending}: {reason}")))
+        error = MsgConnectionError(f"cannot reach {pending}: {reason}")
+        self._run_later(pending.fail(with_remark(error, absence.value)))
 
     def kept(self, envelope: Envelope) -> None:
         self._requests.keep(envelope.id)
@@ -544,11 +552,12 @@ class Mailbox:
                 pending.fail(MsgConnectionError(f"cannot reach {pending}: its device is offline"))
             )
         elif envelope.answer is Answer.VALUE:
+            pending.remark = envelope.key
             callbacks = pending.succeed(self._codec.opener(envelope, body))
             if callbacks:
                 self._run_later(callbacks)
         else:
-            error = _remote_error(self._codec.opener(envelope, body))
+            error = with_remark(_remote_error(self._codec.opener(envelope, body)), envelope.key)
             self._run_later(pending.fail(error, by_target=not pending.returned))
 
     def _fail_all(self, which: Callable[[Pending], bool], text: str, *, forsaken: bool = False) -> None:

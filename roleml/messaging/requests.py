@@ -35,9 +35,29 @@ class Pending:
     """
 
     __slots__ = (
-        "_callbacks", "_error", "_lock", "_settled", "_state", "_taken", "_value", "_waiters",
-        "accepted", "call", "caller", "channel", "forsaken", "id", "key", "kind", "returned", "since",
-        "source", "spans_restart", "target", "work",
+        "_callbacks",
+        "_error",
+        "_lock",
+        "_settled",
+        "_state",
+        "_taken",
+        "_value",
+        "_waiters",
+        "accepted",
+        "call",
+        "caller",
+        "channel",
+        "forsaken",
+        "id",
+        "key",
+        "kind",
+        "remark",
+        "returned",
+        "since",
+        "source",
+        "spans_restart",
+        "target",
+        "work",
     )  # fmt: skip
 
     WAITING, KEPT, ACCEPTED, DONE = range(4)
@@ -54,6 +74,8 @@ class Pending:
         self.since = time.monotonic()
         #: true once the target has begun with it
         self.accepted = False
+        #: the remark beside its result: see `Remarked`
+        self.remark = ""
         #: true if the broker found nobody who takes it
         self.returned = False
         #: true if it failed only because the sender no longer waits for it

@@ -12,7 +12,16 @@ from typing import Any, NamedTuple
 from roleml.messaging.account import Account, Cause, Serving, sent_bytes
 from roleml.messaging.cancellation import Cancellation, Tasks
 from roleml.messaging.codec import Body
-from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
+from roleml.messaging.envelope import (
+    Address,
+    Answer,
+    Envelope,
+    Failure,
+    FailureKind,
+    Kind,
+    Remarked,
+    remark_of,
+)
 from roleml.messaging.exceptions import CodecError
 from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
@@ -205,7 +214,8 @@ class Server:
             )
         except BaseException as e:  # noqa: BLE001  # even SystemExit: the caller waits for an answer
             if envelope.id:
-                self._answer(envelope, Kind.RESULT, Answer.FAILURE, self.describe(e).parts(), serving)
+                failure = Remarked(self.describe(e).parts(), remark_of(e))
+                self._answer(envelope, Kind.RESULT, Answer.FAILURE, failure, serving)
             else:
                 logger.warning("%s from %s failed: %s", envelope.channel, envelope.source[0], e)
         finally:
@@ -257,6 +267,9 @@ class Server:
     ) -> None:
         if self._silent or (to.kind is Kind.TASK and (to.source[0], to.id) not in self._tasks):
             return
+        remark = ""
+        if type(content) is Remarked:
+            content, remark = content
         body = self._codec.encode(content)
         note = None
         if serving is not None:
@@ -268,7 +281,7 @@ class Server:
             note = Note(to.note.purpose)
         marks = self.process_marks.get(to.target[1])
         mark = marks.get((to.kind, to.channel), 0) if marks else 0
-        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", "", note)
+        envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

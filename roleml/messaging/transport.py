@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum
@@ -17,6 +17,9 @@ from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.filters import Filters, Stamps
 from roleml.shared.deadline import StopDeadline
 from roleml.shared.suggestions import nearest
+
+#: The size of the random number of a stream: the events of one channel from the start of its role to its end.
+STREAM_BITS = 24
 
 
 class Presence(Enum):
@@ -58,6 +61,18 @@ class Stats(NamedTuple):
     """The number of rejected messages, by reason."""
     redelivered: int = 0
     """The number of messages that the broker had delivered before, to this process or an earlier one."""
+
+
+class RollCall(NamedTuple):
+    """A source's question, before the first event of a channel, whether anybody still has to subscribe."""
+
+    endpoint: str
+    channel: str
+    stream: int
+    #: the actors whose subscriptions the source has accepted
+    subscribed: Collection[str] = ()
+    #: the time since the source first asked
+    waited_s: float = 0.0
 
 
 class Receiver(Protocol):
@@ -133,8 +148,9 @@ class Transport(ABC):
     taken effect when they return. They wait for the broker while there is no connection, and raise
     ``MsgConnectionError`` if the broker refuses.
 
-    :meth:`check`, :meth:`open`, :meth:`forgive`, :meth:`offer` and :meth:`stats` are optional, and do nothing
-    by default. A transport without them puts endpoints into service in :meth:`bind`.
+    :meth:`check`, :meth:`open`, :meth:`forgive`, :meth:`offer`, :meth:`follow`, :meth:`is_awaited` and
+    :meth:`stats` are optional, and do nothing by default. A transport without them puts endpoints into
+    service in :meth:`bind`, and may lose the first events of a source.
     """
 
     #: True if a task for an actor that is down waits until it is back. Otherwise the task is lost.
@@ -232,6 +248,17 @@ class Transport(ABC):
     @abstractmethod
     def unsubscribe(self, source: Address, channel: str) -> None:
         """Receive no more events of that channel. Does nothing without a subscription."""
+
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:  # noqa: B027  # optional
+        """Make the roll calls of that channel wait for this actor, except for those of this `stream`.
+
+        The source need not exist. The `stream` is 0 while this actor has subscribed to none. None ends the
+        wait for all streams, and so does the end of this actor. Call this for one channel at a time.
+        """
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        """Return True if a connected actor follows a channel of this one, and has yet to subscribe to it."""
+        return False
 
     @abstractmethod
     def watch(self, actor: str) -> None:

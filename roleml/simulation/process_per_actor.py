@@ -76,6 +76,10 @@ def require_separable(experiment: Experiment) -> None:
         )
     if experiment.clock == "virtual":
         raise CommandError("the virtual clock works only within one process; remove --processes")
+    if experiment.start_within_s is not None:
+        raise CommandError(
+            "only simulated actors start at random times; remove --processes or --start-within"
+        )
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
 

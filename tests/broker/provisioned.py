@@ -58,6 +58,8 @@ def provisioned(broker: Broker, vhost: str, actors: Sequence[str]) -> Iterator[P
     channel = connection.channel()
     for exchange in (topology.CALL, topology.PRESENCE):
         channel.exchange_declare(exchange, "topic", durable=True)
+    for actor in actors:
+        channel.exchange_declare(topology.waiting_exchange(actor), "headers", durable=True)
     connection.close()
     made = []
     place = Provisioned(broker, vhost)

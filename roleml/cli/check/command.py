@@ -34,7 +34,7 @@ def register(commands: Any) -> None:
         "check", help="check configurations for errors", description=DESCRIPTION, epilog=EXIT_CODES
     )
     parser.add_argument("configs", metavar="CONFIG", nargs="+", help="YAML or JSON files")
-    parser.add_argument("--strict", action="store_true", help="treat warnings as errors")
+    parser.add_argument("--strict", action="store_true", help="treat warnings as errors, but not notes")
     parser.add_argument("--json", action="store_true", help="print the findings as a JSON list")
     parser.set_defaults(run=run)
 
@@ -47,24 +47,26 @@ def run(arguments: argparse.Namespace) -> int:
     unreadable = False
     for path in arguments.configs:
         try:
-            found = (_of_machine(path) or read_or_refuse(path).findings).sorted()
+            findings = _of_machine(path) or read_or_refuse(path).findings
         except CommandError as error:  # continue with the other files
             rows += _unread(path, error)
             unreadable = True
         else:
+            found = [*findings.sorted(), *(("note", note) for note in findings.notes)]
             rows += [
                 _row(severity, path, problem.mark, str(problem), problem.code) for severity, problem in found
             ]
     errors = sum(row["severity"] == "error" for row in rows)
+    warnings = sum(row["severity"] == "warning" for row in rows)
     if arguments.json:
         print(json.dumps(rows, indent=2))
     else:
         for row in rows:
             place = ":".join(str(row[key]) for key in ("file", "line", "column") if row[key] is not None)
             print(fitted(f"{place}: {row['severity']}: {row['text']} [{row['code']}]", sys.stdout))
-        checked, warnings = counted(len(arguments.configs), "file"), counted(len(rows) - errors, "warning")
-        print(f"{checked} checked: {counted(errors, 'error')}, {warnings}")
-    return 2 if unreadable else 1 if errors or (arguments.strict and rows) else 0
+        checked = counted(len(arguments.configs), "file")
+        print(f"{checked} checked: {counted(errors, 'error')}, {counted(warnings, 'warning')}")
+    return 2 if unreadable else 1 if errors or (arguments.strict and warnings) else 0
 
 
 def _of_machine(path: str) -> Findings | None:

@@ -77,6 +77,7 @@ def families(survey: Survey) -> Iterator[Metric]:
     yield from _of_the_broker(survey)
     yield from _of_actors(survey.reports)
     yield from _of_roles(survey.reports)
+    yield from _of_subscribers(survey.reports)
     yield from _of_problems(survey)
 
 
@@ -197,6 +198,30 @@ def _of_roles(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
                     buckets.append((limit, total))
                 handling.add_metric([name, role_name, channel], buckets, durations["seconds"])
     yield from (ready, executing, failures, emitted, handling)
+
+
+def _of_subscribers(reports: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
+    waiting = GaugeMetricFamily(
+        "roleml_events_waiting",
+        "Backlog: events in the subscriber's process whose handlers have not begun.",
+        labels=["actor", "role"],
+    )
+    missed = CounterMetricFamily(
+        "roleml_missed_events",
+        "Events that a subscriber is known to have missed.",
+        labels=["actor", "role", "source", "channel"],
+    )
+    for name, report in reports.items():
+        for role in report["roles"]:
+            waiting.add_metric([name, role], report.get("events_waiting", {}).get(role, 0))
+        # A counter that first appears above 0 shows no increase, so each subscription has one.
+        numbers = {
+            (each["role"], each["source"], each["channel"]): each.get("number", 0)
+            for each in (*report["subscriptions"], *report.get("missed_events", ()))
+        }
+        for labels, number in numbers.items():
+            missed.add_metric([name, *labels], number)
+    yield from (waiting, missed)
 
 
 def _of_problems(survey: Survey) -> Iterator[Metric]:

@@ -6,10 +6,11 @@ import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from roleml.core.actor.missed_events import describe_missed
 from roleml.monitoring.problems import problems
 from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.printable import printable
-from roleml.shared.units import ago, size
+from roleml.shared.units import ago, counted, size
 
 __all__ = ["ago", "lines", "remarks", "size", "table"]
 
@@ -87,10 +88,11 @@ def _rows(sight: Sight, survey: Survey, before: Survey | None) -> Iterator[Row]:
     of_actor = {"UP": ago(report["up_s"]), "SENT": size(report["sent"]["nbytes"])} if report else {}
     for name in names or [""]:
         role, backlog = roles.get(name, {}), sight.backlogs.get(name, Backlog())
+        events = report.get("events_waiting", {}).get(name, 0)
         yield {
             "ROLE": f"{sight.name}/{name}".rstrip("/"),
             "STATUS": role.get("status", "missing" if name and report else sight.presence),
-            "WAITING": "" if survey.without_queues or not name else _waiting(backlog),
+            "WAITING": str(events or "") if survey.without_queues or not name else _waiting(backlog, events),
             "RUNNING": str(role.get("executing", "")),
             "HANDLED": str(role.get("handled", "")),
             "FAILED": str(role.get("failures", "")),
@@ -100,10 +102,10 @@ def _rows(sight: Sight, survey: Survey, before: Survey | None) -> Iterator[Row]:
         }
 
 
-def _waiting(backlog: Backlog) -> str:
+def _waiting(backlog: Backlog, events: int) -> str:
     if backlog.services is None or backlog.tasks is None:
         return "?"
-    return str(backlog.services + backlog.tasks)
+    return str(backlog.services + backlog.tasks + events)
 
 
 def _rate(sight: Sight, role: str, survey: Survey, before: Survey | None) -> str:
@@ -144,6 +146,11 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
         yield f"{sight.name} has waited {ago(call['for_s'])} for the {call['kind']} {call['target']} {why}"
     if len(stuck) > MOST_CALLS:
         yield f"{sight.name} waits for {len(stuck) - MOST_CALLS} more"
+    if missing := report.get("missing_members"):
+        yield f"{sight.name} has not begun its work, and waits for {', '.join(missing)}"
+    for each in report.get("missed_events", ()):
+        missed = describe_missed(each["number"], is_exact=each["exact"])
+        yield f"{sight.name}/{each['role']} {missed} of {each['source']}.{each['channel']}"
     for reason, number in report["rejected"].items():
         yield f"{sight.name} rejected {number} messages: {reason}"
     if failure := report["last_failure"]:
@@ -162,6 +169,11 @@ def _delays(sight: Sight, survey: Survey) -> Iterator[str]:
         yield f"{sight.name} has waited {duration} for the {kind} {target}, which is running"
     if len(served) > MOST_CALLS:
         yield f"{sight.name} waits for {len(served) - MOST_CALLS} more that are running"
+    for role, number in report.get("events_waiting", {}).items():
+        yield (
+            f"{sight.name}/{role} has a backlog of {counted(number, 'event')} in its process, "
+            "which the broker's management pages cannot see"
+        )
     for payload in report["arriving"]:
         whole = f" of {size(payload['total'])}" if payload["total"] else ""
         source = payload["source"].rstrip("/")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, can_plot, require_plots, setting
 from roleml.cli.compare.command import add_output, check_output, show
 from roleml.cli.launch import chosen_broker
-from roleml.cli.simulate import add_clock
+from roleml.cli.simulate import add_clock, add_start_times
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
 from roleml.shared.interruptions import Interruption, StopSignals
@@ -100,6 +100,7 @@ def register(commands: Any) -> None:
         help="number of runs with each combination; each run raises all seeds by 1 (default: 1)",
     )
     add_clock(parser)
+    add_start_times(parser)
     add(
         "-c",
         "--command",
@@ -252,6 +253,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     is_run = Path(options.config).is_dir()
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
     changes["clock"] = arguments.clock
+    changes["start_within_s"] = arguments.start_within
     experiment = (experiment_of_run if is_run else read_experiment)(options.config, **changes)
     if experiment.conducted and experiment.commands is None:
         raise CommandError(

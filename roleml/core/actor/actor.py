@@ -19,7 +19,8 @@ from roleml.core.actor.native import NATIVE_ROLE_NAME, NativeRole
 from roleml.core.actor.parts import make_mailbox, wire
 from roleml.core.actor.reports import Report
 from roleml.core.actor.shutdown import LAST_MOMENT_S, Shutdown
-from roleml.core.context import ActorProfile, Context, RoleInstanceID, check_name
+from roleml.core.actor.starting import MemberWait
+from roleml.core.context import ActorProfile, Context, RoleInstanceID, as_instance, check_name
 from roleml.core.executions import executions_here
 from roleml.core.role.base import Role
 from roleml.core.role.elements import ElementImplementation
@@ -231,7 +232,8 @@ class BaseActor:
             if not control.is_declared_only:
                 raise RuntimeError(f"role {name!r} cannot be started: it is {control.status.name}")
             try:
-                control.ready()  # calls the next two methods
+                with self._parts.starting.roles([name]):
+                    control.ready()  # calls the next two methods
             except StatusTransferCallbackError:
                 control.terminate(force=True)
                 raise
@@ -243,7 +245,13 @@ class BaseActor:
             self._parts.elements.apply_defaults(name)
             restored = self._parts.checkpoints.restore(name)
             self._parts.calls.mark_answers(name, restored=restored)
-            self._parts.members.start(name)
+            resuming = self._parts.events.losses.resuming
+            if restored:
+                resuming.add(name)
+            try:
+                self._parts.members.start(name)
+            finally:
+                resuming.discard(name)
 
     def _role_ready(self, name: str, old: Status) -> None:
         self.logger.info("role instance (%s) is READY", name)
@@ -260,6 +268,7 @@ class BaseActor:
             StatusError: the caller is a handler of that role, which would have to wait for itself.
         """
         control = self._control(name)
+        self._parts.starting.release([name])
         dispatch = self._parts.event_dispatch
         if dispatch.is_behind(name) and all(ticket.control is not control for ticket in executions_here()):
             self._parts.events.await_handlers(Deadline(), name)
@@ -268,6 +277,7 @@ class BaseActor:
 
     def _role_finalizing(self, name: str, old: Status) -> None:
         with self.ctx.activate():
+            self._parts.starting.release([name])
             self._parts.runnables.stop(name)
             self._parts.calls.remove_role(name, keep_tasks=self._stopping)
             self._parts.members.remove_role(name)
@@ -281,6 +291,7 @@ class BaseActor:
     def _role_terminated(self, name: str, old: Status) -> None:
         self._parts.roles.pop(name, None)
         self._parts.stats.forget(name)
+        self._parts.events.losses.forget_role(name)
         self.logger.info("role instance (%s) is TERMINATED", name)
 
     def cancel_tasks_of(self, role: str) -> None:
@@ -337,6 +348,29 @@ class BaseActor:
 
     # running
 
+    def wait_for_members(
+        self, timeout_s: float | None, others: Iterable[RoleInstanceID] = (), *, deployed: bool = False
+    ) -> None:
+        """Let each role that starts from now on begin its work only when all members have been in service.
+
+        This is the key ``wait_for_members_s``, and returns at once. The role answers calls meanwhile. Its
+        ``run()``, its calls and its events wait for up to `timeout_s` seconds.
+
+        Args:
+            others: further roles to wait for, such as subscribers that no relationship names.
+            deployed: whether the wait belongs to a deployment. The actor's own time then takes precedence.
+
+        Raises:
+            ValueError: the time is negative.
+        """
+        if timeout_s is not None and not timeout_s >= 0:
+            raise ValueError(f"the time to wait for members must be at least 0 seconds, not {timeout_s}")
+        wait = MemberWait(timeout_s, list(map(as_instance, others)))
+        if deployed:
+            self._parts.starting.deployed = wait
+        else:
+            self._parts.starting.configured = wait
+
     def start(self) -> None:
         """Start all roles, in the order they were added, and return. May be called only once.
 
@@ -354,10 +388,14 @@ class BaseActor:
             self._running = True
             self.logger.info("actor starts running")
             self._parts.checkpoints.start()
-            for control in list(self.role_status_manager.ctrls.values()):
-                if control.is_declared_only:
-                    control.ready()
-            self._parts.calls.started()
+            declared = [each for each in self.role_status_manager.ctrls.values() if each.is_declared_only]
+            with self._parts.starting.roles(
+                [each.name for each in declared if each.name != NATIVE_ROLE_NAME]
+            ):
+                for control in declared:
+                    if control.is_declared_only:  # an earlier role may have started it
+                        control.ready()
+                self._parts.calls.started()
         self._mailbox.transport.announce(Presence.READY)
 
     def run(self) -> None:
@@ -427,6 +465,7 @@ class BaseActor:
             if not stopping:
                 self._shutdown.deadline = deadline
                 self._parts.calls.leaving()
+                self._parts.starting.release(list(self._parts.roles))
                 self._before_stop()
         finally:
             if locked:
@@ -478,16 +517,21 @@ class BaseActor:
         *,
         wait: bool = True,
     ) -> Invocation:
-        return self._parts.calls.call_task(name, target, channel_name, message, key, wait=wait)
+        awaits_start = self._parts.runnables.runs_here() and self._parts.starting.is_new(name)
+        return self._parts.calls.call_task(
+            name, target, channel_name, message, key, wait=wait, awaits_start=awaits_start
+        )
 
     def call_group(
         self, name: str, group: Iterable[tuple[str, str]], channel_name: str, **options: Any
     ) -> list[tuple[RoleInstanceID, Any]]:
+        self._parts.starting.wait(name)
         return self._parts.group_calls.call(name, group, channel_name, **options)
 
     def call_task_group(
         self, name: str, group: Iterable[tuple[str, str]], channel_name: str, **options: Any
     ) -> dict[RoleInstanceID, TaskInvocation]:
+        self._parts.starting.wait(name)
         return self._parts.group_calls.call_task(name, group, channel_name, **options)
 
     def parameters(
@@ -513,6 +557,8 @@ class BaseActor:
         self._parts.events.unsubscribe(name, target, channel_name)
 
     def emit(self, name: str, channel_name: str, message: Message) -> None:
+        if self._parts.starting.held:
+            self._parts.starting.wait(name)
         self._parts.event_sources.emit(name, channel_name, message)
         for listener in self._emit_listeners:
             listener(name, channel_name, message)

@@ -51,6 +51,7 @@ class AutoSubscription:
                     getattr(self.role, self.tag),
                     conditions=self.properties.conditions,
                     mode=self.properties.mode,
+                    one_at_a_time=self.properties.one_at_a_time,
                     tag=self.tag,
                 )
             except (RoleInteractionError, NoSuchRoleError, StatusError, ValueError, TypeError) as e:

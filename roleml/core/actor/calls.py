@@ -15,6 +15,7 @@ from roleml.core.actor.error_translation import at_caller, log_failure, of_handl
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload
+from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID, as_instance
 from roleml.core.role.base import Role
@@ -29,18 +30,21 @@ from roleml.core.role.exceptions import (
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
-from roleml.core.status import ExecutionTicket, StatusControl, StatusError
+from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import RESTORED, Address, Kind
+from roleml.messaging.envelope import RESTORED, Address, Kind, remark_of, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Job, NotTakenError, Request
+from roleml.messaging.transport import Absence
 from roleml.shared.executors import Instant, Started
 from roleml.shared.suggestions import did_you_mean
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
+#: The remark on the refusal of a call before its role's start. The error is the same as for a role that ends.
+NOT_STARTED = "not started"
 _SEPARATE = "ask it through a ClientPool, or remove 'asks_only_pools' from the calling role"
 
 logger = logging.getLogger("roleml.managers.task")
@@ -131,7 +135,9 @@ class Calls:
         statuses: RoleStatusManager,
         stats: HandlerStats,
         checkpoints: Checkpoints,
+        member_waits: Starting,
     ) -> None:
+        self._member_waits = member_waits
         self._ctx = ctx
         self._mailbox = mailbox
         self._statuses = statuses
@@ -141,7 +147,8 @@ class Calls:
         #: calling role and channel, as the role names them -> their standard forms
         self._origins: dict[tuple[str, str], tuple[RoleInstanceID, str]] = {}
         self._kept_payloads: dict[str, KeptPayload] = {}
-        self._process_mark = random.SystemRandom().randrange(RESTORED + 1, 2**31)  # a 32-bit header
+        # It has a generator of its own, since a virtual run may seed that of the system for its noise.
+        self._process_mark = random.Random().randrange(RESTORED + 1, 2**31)  # a 32-bit header
         self._starting = True
         self._leaving = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
@@ -239,6 +246,8 @@ class Calls:
             raise _not_a_message(e, instance, channel) from None
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug("calling %s %s.%s with args %s", kind, instance, channel, message.args)
+        if self._member_waits.held and instance[1] != "actor":  # a manager may have to deploy the members
+            self._member_waits.wait(name)
         return source, instance, channel, message
 
     def call(self, name: str, target: str | RoleInstanceID, channel_name: str, message: Message) -> Any:
@@ -247,7 +256,7 @@ class Calls:
         try:
             return self._mailbox.call(Kind.SERVICE, source, instance, channel, message)
         except Exception as e:  # noqa: BLE001  # translated, whatever it is
-            raise at_caller(e)  # noqa: B904  # it has its cause
+            raise self.translate(e, instance)  # noqa: B904  # it has its cause
 
     def call_task(
         self,
@@ -258,17 +267,43 @@ class Calls:
         key: str = "",
         *,
         wait: bool = True,
+        awaits_start: bool = False,
     ) -> Invocation:
-        """See :meth:`roleml.core.role.base.Role.call_task`."""
+        """See :meth:`roleml.core.role.base.Role.call_task`. With `awaits_start`, a member may start later."""
         source, instance, channel, message = self._prepare("task", name, target, channel_name, message)
         try:
-            if wait:
+            if wait and awaits_start:
+                send = partial(self._mailbox.try_task, source, instance, channel, message, key)
+                pending = self._member_waits.repeat_until_started(name, instance, send, self._is_early)
+                if pending.refused:
+                    pending.value()
+            elif wait:
                 pending = self._mailbox.submit(source, instance, channel, message, key)
             else:
                 (pending,) = self._mailbox.post(Kind.TASK, source, [instance], channel, message, key)
         except Exception as e:  # noqa: BLE001  # translated, whatever it is
-            raise at_caller(e)  # noqa: B904  # it has its cause
+            raise self.translate(e, instance)  # noqa: B904  # it has its cause
         return self.invocation(pending)
+
+    def _is_early(self, task: Pending) -> bool:
+        """Return True if a task has failed, before its handler began, since its role had not started yet.
+
+        On a broker that keeps no tasks, the role must be built already: programs catch the other errors.
+        """
+        if task.accepted or task.forsaken or not isinstance(task.error, Exception):
+            return False
+        if self._mailbox.transport.keeps_tasks and task.target[0] != self._mailbox.name:
+            return task.refused and isinstance(at_caller(task.error), HandlerError)
+        return remark_of(task.error) == NOT_STARTED
+
+    def translate(self, error: Exception, target: RoleInstanceID) -> Exception:
+        """Return the error of a call for its caller. If a member is not there, it says how to wait for it."""
+        is_absent = remark_of(error) in (NOT_STARTED, Absence.NO_ACTOR.value)
+        translated = at_caller(error)
+        if is_absent and self._member_waits.timeout_s is None and is_member(self._ctx, target):
+            advice = f"; if that member starts later, give {self._mailbox.name} the key {WAIT_KEY!r}"
+            translated.args = (f"{str(translated).removesuffix(advice)}{advice}",)
+        return translated
 
     def invocation(self, pending: Pending) -> Invocation:
         """Wrap an accepted task of this actor for its caller."""
@@ -396,7 +431,10 @@ class Calls:
             if control := self._statuses.ctrls.get(name):  # it failed to be added, or is about to end
                 self._admit(control).stop()
             if self._starting:
-                raise _not_now(f"actor {self._ctx.profile.name} is starting, and hosts no role {name!r} yet")
+                error = _not_now(
+                    f"actor {self._ctx.profile.name} is starting, and hosts no role {name!r} yet"
+                )
+                raise with_remark(error, NOT_STARTED)
             if self._leaving:
                 raise _not_now(f"{self._stopping}, and no longer hosts role {name!r}")
             raise CallerError(
@@ -409,7 +447,9 @@ class Calls:
         try:
             return control.acquire_execution()
         except StatusError as e:
-            raise HandlerError(f"{self.address(control.name)} is not open: {e}") from e
+            error = HandlerError(f"{self.address(control.name)} is not open: {e}")
+            is_ending = self._leaving or control.status not in Status.DECLARED_COMPATIBLE
+            raise (error if is_ending else with_remark(error, NOT_STARTED)) from e
 
     def _run(
         self,

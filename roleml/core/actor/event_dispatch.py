@@ -114,6 +114,7 @@ class EventJob:
     role: str
     channel: str
     job: Job
+    one_at_a_time: bool = False
 
     def __call__(self, started: Started) -> None:
         self.job(started)
@@ -165,9 +166,18 @@ class EventDispatch:
         self._mailbox.executor.submit(key, job, run=threads.submit)
 
     def is_behind(self, name: str) -> bool:
-        """Tell whether events wait because all threads of a role are in use."""
+        """Tell whether events wait because all threads of a role are in use, or for their turn."""
         threads = self._threads.get(name)
-        return threads is not None and threads.is_full
+        if threads is None:
+            return False
+        return threads.is_full or any(job.one_at_a_time for job in self.backlog() if job.role == name)
+
+    def backlog(self) -> list[EventJob]:
+        """Return the events that have arrived, and whose handlers have not begun."""
+        with self.lock:
+            jobs = [job for held in self._held.values() for _, job in held]
+        jobs += self._mailbox.executor.backlog(lambda _: True)
+        return [job for job in jobs if isinstance(job, EventJob)]
 
     def drop_backlog(self, *, report: bool, role: str | None = None) -> None:
         """Drop the events whose handlers have not begun, since the actor or this `role` stops."""
@@ -194,7 +204,7 @@ class EventDispatch:
         return threads
 
     def _warn_of_backlog(self, name: str) -> None:
-        jobs = self._mailbox.executor.backlog(lambda job: isinstance(job, EventJob) and job.role == name)
+        jobs = [job for job in self.backlog() if job.role == name]
         if len(jobs) > GROWTH * self._warned.get(name, 0):
             self._warned[name] = len(jobs)
             with self._ctx.activate():
@@ -203,7 +213,7 @@ class EventDispatch:
                     "handlers faster, or emit fewer events",
                     self._address(name),
                     len(jobs),
-                    _by_channel(cast("list[EventJob]", jobs)),
+                    _by_channel(jobs),
                 )
 
     def run(

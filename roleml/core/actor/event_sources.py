@@ -2,14 +2,24 @@
 
 Each channel has an order lock, under which its messages are emitted. A message is passed by reference to the
 subscriptions on this actor, and published once to the broker if any other actor has subscribed.
+
+So an event that nobody has asked for never leaves its process. Before the first one of a channel, a *roll
+call* therefore waits until the connected actors have made the subscriptions that their roles declare.
 """
 
 from __future__ import annotations
 
 import logging
+import math
+import os
+import random
 import threading
+import time
 from collections.abc import Callable, Collection
+from functools import cached_property
+from typing import NamedTuple
 
+from roleml.core.actor.event_gaps import POSSIBLE_GAP, Certainty, Gap, Receipt
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID
@@ -18,14 +28,38 @@ from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError, NoSu
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, as_message
 from roleml.core.status import StatusControl, StatusError
+from roleml.messaging.envelope import Remarked
 from roleml.messaging.exceptions import CodecError, MessagingError
 from roleml.messaging.filters import UNSTAMPED, stamps_of
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
+from roleml.messaging.transport import STREAM_BITS, Presence, RollCall
 from roleml.shared.accounting.scopes import current_purpose
+from roleml.shared.deadline import Deadline
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.managers.event")
+
+#: A roll call ends after this time without a new subscription. A broker notices a frozen follower sooner.
+ROLL_CALL_S = 30.0
+#: The shortest and the longest pause between the questions of a roll call.
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.005, 0.5
+#: After this time, a roll call prompts the followers itself. The actor does that when all its roles have
+#: started, and the start of a later role may be waiting for this event.
+PROMPT_AFTER_S = 1.0
+#: The longest time from the end of an actor until others learn of it.
+DETECTION_S = 30.0
+#: The number of absent subscribers that a channel remembers.
+MOST_DEPARTURES = 10_000
+
+
+class Departure(NamedTuple):
+    """The place in a stream at which an actor has stopped or was lost, without unsubscribing."""
+
+    inlet: int
+    sequence: int
+    #: false if earlier events may have missed it as well
+    is_exact: bool
 
 
 class Source:
@@ -44,6 +78,42 @@ class Source:
         #: the actors that have subscribed, with the highest number that each has given: requests of several
         #: roles may overtake each other, and the end of an earlier subscription must not end the latest one
         self.remote: dict[str, int] = {}
+        self.departures: dict[str, Departure] = {}
+        self.last_published_s = -math.inf
+        self.needs_roll_call = not origin.is_status
+        #: while a roll call waits: set by each new subscription
+        self.has_new_subscriber: threading.Event | None = None
+        self.roll_call_lock = threading.Lock()
+
+    @cached_property
+    def stream(self) -> int:
+        """The random number of these events. Needs ``order``. No seed may give two starts the same one."""
+        return random.Random().randrange(1, 1 << STREAM_BITS)
+
+    def record_departure(self, actor: str, departure: Departure) -> None:
+        """Remember where an actor has left. Needs ``order``."""
+        self.departures[actor] = departure
+        if len(self.departures) > MOST_DEPARTURES:
+            del self.departures[next(iter(self.departures))]
+
+    def lose(self, actor: str) -> None:
+        """End the subscription of an actor that has gone without a word. Needs ``order``."""
+        if actor in self.remote:
+            was_quiet = time.monotonic() - self.last_published_s > DETECTION_S
+            self.record_departure(actor, Departure(self.remote.pop(actor), self.sequence, was_quiet))
+
+    def admit(self, actor: str, inlet: int) -> Receipt:
+        """Add another actor as a subscriber, and tell what it has missed since it left. Needs ``order``."""
+        if self.remote.get(actor, inlet) < inlet:  # perhaps of a process whose end is not known yet
+            self.lose(actor)
+        self.remote.setdefault(actor, inlet)
+        departure = self.departures.pop(actor, None)
+        if departure is None:
+            return Receipt(self.stream)
+        gap = Gap(self.sequence - departure.sequence)
+        if not departure.is_exact:
+            gap = Gap(gap.number, Certainty.AT_LEAST) if gap else POSSIBLE_GAP
+        return Receipt(self.stream, departure.inlet, gap)
 
 
 class EventSources:
@@ -54,6 +124,7 @@ class EventSources:
         self._mailbox = mailbox
         self._statuses = statuses
         self._events = events
+        self._pid = os.getpid()
         #: by role and channel
         self._sources: dict[str, dict[str, Source]] = {}
         #: called with the role and the channel of each new subscription
@@ -102,6 +173,8 @@ class EventSources:
         with ticket:
             if logger.isEnabledFor(logging.DEBUG):
                 logger.debug("emitting %s with args %s", source.origin, dict(message.args))
+            if source.needs_roll_call:
+                self._call_roll(source)
             with source.order:
                 source.sequence += 1
                 self._events.distribute(
@@ -109,6 +182,47 @@ class EventSources:
                 )
                 if source.remote:
                     self._publish(source, message)
+
+    def _call_roll(self, source: Source) -> None:
+        """Wait for the followers of a channel, once. Other emitters wait for the one that asks."""
+        if os.getpid() != self._pid:  # a forked child lacks the threads that would bring the answer
+            return
+        with source.roll_call_lock:
+            if source.needs_roll_call and self._is_awaited(source, 0.0):
+                self._await_followers(source)
+            source.needs_roll_call = False
+
+    def _is_awaited(self, source: Source, waited_s: float) -> bool:
+        (_, name), channel = source.origin
+        with source.order:
+            roll_call = RollCall(name, channel, source.stream, frozenset(source.remote), waited_s)
+        return self._mailbox.transport.is_awaited(roll_call)
+
+    def _await_followers(self, source: Source) -> None:
+        transport = self._mailbox.transport
+        has_new_subscriber = source.has_new_subscriber = threading.Event()
+        prompt, silence = Deadline(PROMPT_AFTER_S), Deadline(ROLL_CALL_S)
+        has_prompted = False
+        while self._is_awaited(source, prompt.waited_s) and not transport.stop_deadline.exhausted:
+            if silence.exhausted:
+                logger.warning(
+                    "an actor that follows %s has not subscribed within %.0f s, and may miss its first "
+                    "events; `roleml status` shows actors that do not reply",
+                    source.origin,
+                    ROLL_CALL_S,
+                )
+                return
+            if prompt.exhausted and not has_prompted:
+                has_prompted = True
+                transport.announce(Presence.READY)
+            pause_s = min(LONGEST_PAUSE_S, FIRST_PAUSE_S + prompt.waited_s / 4)
+            if transport.connects_processes:  # there, each question travels to all late followers
+                time.sleep(pause_s)
+            else:
+                has_new_subscriber.wait(pause_s)
+            if has_new_subscriber.is_set():
+                has_new_subscriber.clear()
+                silence = Deadline(ROLL_CALL_S)
 
     def _find(self, name: str, channel: str) -> Source:
         """Return a channel for emitting. If it is missing, a role that is not open is the better reason."""
@@ -123,6 +237,7 @@ class EventSources:
 
     def _publish(self, source: Source, message: Message) -> None:
         me, channel = source.origin
+        source.last_published_s = time.monotonic()
         stamps = stamps_of(message.args) if self._mailbox.transport.needs_stamps else UNSTAMPED
         try:
             self._mailbox.publish(me, channel, source.sequence, message, stamps, source.remote)
@@ -138,10 +253,13 @@ class EventSources:
         """Remove all subscriptions of that actor."""
         for source in self._all():
             with source.order:
-                source.remote.pop(actor, None)
+                source.lose(actor)
 
-    def add_subscriber(self, request: Request) -> int:
-        """Subscribe a role of this actor, or another actor. Return the number of messages emitted before."""
+    def add_subscriber(self, request: Request) -> int | Remarked:
+        """Subscribe a role of this actor, or another actor. Return the number of messages emitted before.
+
+        Another actor also gets a `Receipt`.
+        """
         me, actor, (channel, number) = RoleInstanceID(*request.target), request.source[0], request.content
         self._statuses.check_takes_part(me.instance_name)
         sources = self._sources.get(me.instance_name, {})
@@ -152,15 +270,17 @@ class EventSources:
         with source.order:
             if self._sources.get(me.instance_name) is not sources:  # nothing else reports that
                 raise StatusError(f"{me} ended while it was subscribed to")
-            if remote:
-                source.remote[actor] = max(number, source.remote.get(actor, number))
+            is_new = actor not in source.remote
+            receipt = source.admit(actor, number) if remote else None
             sequence = source.sequence
         if remote:
             self._mailbox.transport.offer(me.instance_name, channel)
             self._mailbox.watch(actor)
+            if is_new and source.has_new_subscriber is not None:
+                source.has_new_subscriber.set()
         if self.on_subscriber is not None:
             self.on_subscriber(me.instance_name, channel)
-        return sequence
+        return sequence if receipt is None else Remarked(sequence, receipt.to_text())
 
     def remove_subscriber(self, request: Request) -> None:
         """Wait for an emission in progress, and forget the actor, unless it has subscribed again since."""
@@ -170,6 +290,17 @@ class EventSources:
             with source.order:
                 if actor in source.remote and source.remote[actor] <= number:
                     del source.remote[actor]
+
+    def take_leave(self, request: Request) -> None:
+        """Forget a subscriber that stops, and remember its last event for its next process."""
+        (_, name), actor, (channel, number, last) = request.target, request.source[0], request.content
+        source = self._sources.get(name, {}).get(channel)
+        if source is not None:
+            with source.order:
+                if source.remote.get(actor, number) <= number:
+                    source.remote.pop(actor, None)
+                    sequence = source.sequence if last is None else int(last)
+                    source.record_departure(actor, Departure(int(number), sequence, is_exact=True))
 
     def _all(self) -> list[Source]:
         return [source for sources in list(self._sources.values()) for source in sources.values()]

@@ -11,6 +11,8 @@ from typing import Any
 from roleml.core.actor.conditions import parse_conditions
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.event_dispatch import EventDispatch, EventJob
+from roleml.core.actor.event_gaps import POSSIBLE_GAP, Gap, Receipt
+from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Subscription
 from roleml.core.context import Context, RoleInstanceID, as_instance
@@ -28,10 +30,17 @@ from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
 from roleml.shared.accounting.notes import LEARNING
+from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
 from roleml.shared.executors import Started
+from roleml.shared.waiting import is_clock_virtual
 
 logger = logging.getLogger("roleml.managers.event")
+
+#: The control by which a stopping subscriber tells a source its last event.
+LEAVE = "leave"
+#: The time for events to arrive that a broker has got before the answer to a subscription.
+IN_TRANSIT_S = 2.0
 
 Handler = Callable[[RoleInstanceID, Args, Payloads], Any]
 
@@ -40,15 +49,23 @@ class Events:
     """The subscriptions of an actor's roles, to events of this actor and of others."""
 
     def __init__(
-        self, ctx: Context, mailbox: Mailbox, statuses: RoleStatusManager, dispatch: EventDispatch
+        self,
+        ctx: Context,
+        mailbox: Mailbox,
+        statuses: RoleStatusManager,
+        dispatch: EventDispatch,
+        losses: MissedEvents,
     ) -> None:
         self._ctx = ctx
         self._mailbox = mailbox
         self._statuses = statuses
         self._event_dispatch = dispatch
+        self.losses = losses
         self._inlets = Inlets(dispatch.lock)
         mailbox.on_event(self._arrive)
         mailbox.watched_while(lambda actor: bool(self._inlets.of(actor)))
+        if not is_clock_virtual():  # there, further news would change the run that a seed gives
+            mailbox.watched_while(losses.ended.__contains__)
 
     def subscriptions(self) -> list[Subscription]:
         """Return the active subscriptions of local roles."""
@@ -90,10 +107,12 @@ class Events:
         if inlet is None:
             logger.debug("%s/%s.%s has no more subscribers in this actor", *origin[0], origin[1])
             return
+        if origin[0][0] != self._mailbox.name and (missing := inlet.position.arrive(sequence)):
+            self._mailbox.executor.submit(("missed",), lambda _: self.losses.report(inlet, Gap(missing)))
         for each in inlet.all():
             job = partial(self._handle, inlet, each, sequence, read, purpose)
             self._event_dispatch.schedule(
-                each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job)
+                each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job, each.one_at_a_time)
             )
 
     def _handle(
@@ -111,6 +130,8 @@ class Events:
         source, channel = inlet.origin
         if subscription.ended:  # a `once` subscription: tell the source in another thread
             self._mailbox.executor.submit(("end", inlet.origin), lambda _: self._end(inlet, [subscription]))
+        if subscription.one_at_a_time:
+            started = _keep_turn
         work = partial(subscription.handler, source, *message)
         name = subscription.subscriber
         account = self._mailbox.account
@@ -155,6 +176,7 @@ class Events:
         *,
         conditions: Mapping[str, Any] | None = None,
         mode: EventSubscriptionMode = "forever",
+        one_at_a_time: bool = False,
         tag: str = "",
     ) -> None:
         """See :meth:`roleml.core.role.base.Role.subscribe`.
@@ -166,7 +188,9 @@ class Events:
         origin = _channel_of(target, channel_name)
         if not callable(handler):
             raise TypeError(f"a function or method handles {origin}, not {handler!r}")
-        subscription = Subscription(name, origin, tag, handler, parse_conditions(conditions), mode)
+        subscription = Subscription(
+            name, origin, tag, handler, parse_conditions(conditions), mode, one_at_a_time
+        )
         inlet, is_new = self._inlets.add(subscription)
         try:
             self._statuses.check_takes_part(name)  # from now on, `remove_role` finds the subscription
@@ -182,25 +206,30 @@ class Events:
                 self._end(inlet, [subscription])
                 raise
             logger.info("%s is waiting for %s to be ready: %s", name, origin.source, e)
+            if not inlet.registered:
+                inlet.position.interrupt()
+            self._mark(inlet)
         if not tag and not subscription.ended and subscription not in inlet.all():
             raise HandlerError(f"the subscription of {name!r} to {origin} ended while it was made")
 
-    def _register(self, name: str, inlet: Inlet) -> None:
+    def _register(self, name: str, inlet: Inlet, *, has_reconnected: bool = False) -> None:
         """Ask the source to accept this actor, on behalf of a role. All subscriptions to it then begin.
 
         Their events wait for the answer, which tells the first of them.
         """
-        me, (source, channel) = RoleInstanceID(self._ctx.profile.name, name), inlet.origin
-        remote, content = source.actor_name != me.actor_name, (channel, inlet.number)
+        me, source = RoleInstanceID(self._ctx.profile.name, name), inlet.origin.source
+        remote = source.actor_name != me.actor_name
+        last_before = inlet.position.last
         inlet.discontinued = False
         answered, asked, sequence = threading.Event(), inlet.all(), None
+        receipt = Receipt()
         for each in asked:
             if each.since is None:
                 self._event_dispatch.schedule(each.subscriber, source, lambda _: answered.wait())
         try:
             for _ in range(2):
                 begun = not remote or self._listen(inlet)
-                sequence = self._mailbox.call(Kind.CONTROL, me, source, "subscribe", content)
+                sequence, receipt = self._request(me, inlet)
                 if begun:  # otherwise, the channel exists only now: listen, and count again
                     break
             if not isinstance(sequence, int):
@@ -214,11 +243,64 @@ class Events:
         inlet.registered = remote
         if not inlet.all():  # they have ended in the meantime
             self._end(inlet, ())
+        elif remote:
+            while_away = self._missed_while_away(name, sequence, receipt)
+            gap = inlet.position.accept(receipt.stream, sequence, last_before, while_away)
+            self._mark(inlet)
+            self.losses.report(inlet, gap)
+            if has_reconnected or receipt.earlier_inlet == inlet.number:
+                self._expect_until(inlet, receipt.stream, sequence)
+
+    def _request(self, me: RoleInstanceID, inlet: Inlet) -> tuple[Any, Receipt]:
+        """Send the request to subscribe. Return the number of events so far, and the source's receipt."""
+        source, channel = inlet.origin
+        content = (channel, inlet.number)
+        if source.actor_name == me.actor_name:
+            return self._mailbox.call(Kind.CONTROL, me, source, "subscribe", content), Receipt()
+        (pending,) = self._mailbox.post(Kind.CONTROL, me, [source], "subscribe", content)
+        pending.wait()
+        return pending.value(), Receipt.from_text(pending.remark)
+
+    def _mark(self, inlet: Inlet) -> None:
+        """Tell the broker whether the first event of a source has to wait for this actor."""
+        with inlet.gate:
+            is_remote = inlet.origin.source.actor_name != self._mailbox.name
+            if is_remote and self._inlets.find(inlet.origin) is inlet:
+                stream = (inlet.position.stream or 0) if inlet.registered else 0
+                follows = self.losses.needs_first_events(inlet)
+                self._mailbox.transport.follow(*inlet.origin, stream if follows else None)
+
+    def _missed_while_away(self, name: str, emitted: int, receipt: Receipt) -> Gap:
+        """Return the events between an earlier process of this actor and the subscription of a role."""
+        if receipt.earlier_inlet:
+            return receipt.gap if receipt.earlier_inlet < self._inlets.first_number else Gap()
+        if not emitted or name not in self.losses.resuming:
+            return Gap()
+        return Gap(emitted) if receipt.stream else POSSIBLE_GAP  # the source has started meanwhile
+
+    def _expect_until(self, inlet: Inlet, stream: int, sequence: int) -> None:
+        """After an outage, report the events up to this number that do not arrive."""
+        transport = self._mailbox.transport
+
+        def check() -> None:
+            if transport.has_broker and transport.stats().arriving:  # they may be behind a large payload
+                shared_clock().after(IN_TRANSIT_S, check)
+            else:
+                self.losses.report(inlet, inlet.position.give_up_until(stream, sequence))
+
+        if not transport.connects_processes:  # the answer has not overtaken any event
+            check()
+        elif sequence > inlet.position.last:
+            shared_clock().after(IN_TRANSIT_S, check)
 
     def _listen(self, inlet: Inlet) -> bool:
         """Make the broker send what the subscriptions need. Return false if there is no such channel yet."""
         with inlet.gate:
-            return not inlet.all() or self._mailbox.transport.subscribe(*inlet.origin, inlet.filters())
+            if not inlet.all():
+                return True
+            filters = inlet.filters()
+            inlet.position.is_filtered |= filters is not None
+            return self._mailbox.transport.subscribe(*inlet.origin, filters)
 
     # unsubscribing
 
@@ -247,12 +329,22 @@ class Events:
             if ending := inlet.all() if mine else inlet.of(name):
                 self._end(inlet, ending)
 
+    def take_leave(self) -> None:
+        """Tell the sources which events this stopping actor has got. Its next process learns of the rest."""
+        for inlet in self._inlets.all():
+            position, concerned = inlet.position, self.losses.concerned(inlet)
+            if inlet.registered and position.stream and concerned:
+                last = None if position.is_filtered else position.last
+                me = (self._mailbox.name, concerned[0].subscriber)
+                self._mailbox.tell(me, inlet.origin.source, LEAVE, (inlet.origin.channel, inlet.number, last))
+
     def _end(self, inlet: Inlet, subscriptions: Iterable[Subscription]) -> None:
         """End some subscriptions to a channel. If no other is left, tell its source and the broker."""
         (source, channel), me = inlet.origin, self._ctx.profile.name
         with inlet.gate:
             before = inlet.filters()
             inlet.remove(subscriptions)
+            self._mark(inlet)
             if inlet.all():
                 if inlet.registered and inlet.filters() != before:
                     self._listen(inlet)
@@ -278,12 +370,14 @@ class Events:
     def forget_actor(self, actor: str) -> None:
         """End the subscriptions to a lost actor. Those of declared handlers wait for it."""
         for inlet in self._inlets.of(actor):
+            self.losses.report_end(inlet)
             self._lose(inlet)
 
     def _lose(self, inlet: Inlet, *, discontinued: bool = False) -> None:
         with inlet.gate:
             inlet.registered, inlet.discontinued = False, discontinued
             self._mailbox.transport.unsubscribe(*inlet.origin)
+            inlet.position.interrupt()
             inlet.lose()
             self._end(inlet, ())
 
@@ -293,13 +387,14 @@ class Events:
         A new process of another actor does not know the subscriptions of the old one. If this actor itself is
         back, it registers at all sources.
         """
+        self.losses.report_return(actor, self._inlets)
         everywhere = actor == self._ctx.profile.name and not role
         for inlet in self._inlets.all() if everywhere else self._inlets.of(actor):
             if inlet.discontinued or role not in ("", inlet.origin.source.instance_name):
                 continue
             inlet.registered = False
             try:
-                self._register("", inlet)
+                self._register("", inlet, has_reconnected=everywhere)
             except (RoleInteractionError, NoSuchRoleError, StatusError) as e:
                 if isinstance(e.__cause__, MsgConnectionError) or inlet.registered:
                     continue  # its presence will tell that it is lost, or it has accepted a later request
@@ -309,6 +404,10 @@ class Events:
                     level, "cannot subscribe to %s of %s: %s", inlet.origin.channel, inlet.origin.source, e
                 )
                 self._lose(inlet, discontinued=missing)
+
+
+def _keep_turn() -> None:
+    """Do not tell the queue that a handler has begun, so that the next one waits for its end."""
 
 
 def _channel_of(target: object, channel_name: str) -> ChannelID:

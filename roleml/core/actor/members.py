@@ -22,22 +22,17 @@ from roleml.core.actor.auto_subscribe import AutoSubscription, auto_subscription
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
-from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MARK, MemberChange, MemberHandlerProperties
 from roleml.core.role.types import Message
-from roleml.core.status import Status
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.mailbox import IN_SERVICE, Mailbox
 from roleml.messaging.requests import Pending
-from roleml.messaging.server import Request
 from roleml.messaging.transport import Presence
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Started
-
-_IN_SERVICE = Status.READY | Status.PAUSING | Status.PAUSED | Status.RESUMING
 
 #: How long the roles of an actor wait for the answers of new members before they are told of any.
 ANSWERS_S = 1.0
@@ -110,7 +105,6 @@ class Members:
         self,
         ctx: Context,
         mailbox: Mailbox,
-        statuses: RoleStatusManager,
         dispatch: EventDispatch,
         events: Events,
         sources: EventSources,
@@ -120,7 +114,6 @@ class Members:
         self._event_dispatch = dispatch
         self._events = events
         self._event_sources = sources
-        self._statuses = statuses
         #: protects the tables below, and the order in which changes are queued
         self._lock = threading.Lock()
         self._followers: dict[str, _Follower] = {}
@@ -128,10 +121,6 @@ class Members:
         self._by_actor: dict[str, list[RoleInstanceID]] = {}
         self._numbers = count(1)
         mailbox.watched_while(self._has_member_of)
-
-    def controls(self) -> dict[str, Callable[[Request], list[str]]]:
-        """Return the handlers of other actors' control requests, by name."""
-        return {IN_SERVICE: lambda request: [name for name in request.content if self._is_in_service(name)]}
 
     # roles of this actor
 
@@ -436,10 +425,6 @@ class Members:
                     self._tell(handler, member, "back", subscribed.get(handler.name))
                 else:
                     self._tell(handler, member, "lost")
-
-    def _is_in_service(self, name: str) -> bool:
-        control = self._statuses.ctrls.get(name)
-        return control is not None and control.status in _IN_SERVICE
 
     def _has_member_of(self, actor: str) -> bool:
         return actor in self._by_actor

@@ -46,6 +46,9 @@ class _ManagedActor(Protocol):
     def handshake(self, actor_name: str) -> None: ...
     def handwave(self, actor_name: str) -> None: ...
     def install_role(self, name: str, spec: Any) -> type[Role]: ...
+    def wait_for_members(
+        self, timeout_s: float | None, others: Iterable[RoleInstanceID], *, deployed: bool
+    ) -> None: ...
     def stop_role(self, name: str) -> None: ...
     def discard_role(self, name: str) -> None: ...
 
@@ -191,6 +194,12 @@ class NativeRole(Role):
     # roles
 
     @_managers_only
+    @Service(expand=True)
+    def wait_for_members(self, _: RoleInstanceID, timeout_s: float, others: Iterable[RoleInstanceID]) -> None:
+        """Let the roles of this deployment wait for their members, and for the `others`."""
+        self._actor.wait_for_members(timeout_s, others, deployed=True)
+
+    @_managers_only
     @Task(expand=True, self_contained=True)
     def assign_role(self, _: RoleInstanceID, name: str, spec: Any) -> None:
         self._refuse_for_myself(name)
@@ -223,6 +232,7 @@ class NativeRole(Role):
                 self._report(self.role_removed, name=name)
         self._deployed.undo_relationships(caller)
         self._deployed.roles.clear()
+        self._actor.wait_for_members(None, (), deployed=True)
 
     @_managers_only
     @Task(expand=True, self_contained=True)

@@ -15,14 +15,16 @@ from roleml.core.actor.elements import Elements
 from roleml.core.actor.error_translation import describe
 from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
-from roleml.core.actor.event_subscribers import Events
+from roleml.core.actor.event_subscribers import LEAVE, Events
 from roleml.core.actor.group.calls import GroupCalls, GroupMode
 from roleml.core.actor.handler_stats import HandlerStats
 from roleml.core.actor.handshakes import Handshakes
 from roleml.core.actor.kept_payloads import KEEP
 from roleml.core.actor.members import Members
+from roleml.core.actor.missed_events import MissedEvents
 from roleml.core.actor.reports import REPORT, Inquiry, Reports
 from roleml.core.actor.runnables import Runnables
+from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
 from roleml.core.role.base import Role
@@ -31,7 +33,7 @@ from roleml.core.role.types import Message
 from roleml.messaging.account import ACCOUNT
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Kind
-from roleml.messaging.mailbox import EXPLAIN, Mailbox
+from roleml.messaging.mailbox import EXPLAIN, IN_SERVICE, Mailbox
 from roleml.messaging.server import Job, Request
 from roleml.messaging.signing import Seals
 from roleml.messaging.transport import open_transport
@@ -49,6 +51,7 @@ class Parts:
     stats: HandlerStats
     elements: Elements
     checkpoints: Checkpoints
+    starting: Starting
     calls: Calls
     group_calls: GroupCalls
     event_dispatch: EventDispatch
@@ -109,13 +112,14 @@ def wire(
         stats := HandlerStats(ctx),
         elements := Elements(ctx.workdir, f"{ctx.seed}/{ctx.profile.name}" if ctx.seeded else None),
         checkpoints := Checkpoints(folder, name, roles, elements, resume=resume),
-        calls := Calls(ctx, mailbox, statuses, stats, checkpoints),
+        starting := Starting(ctx, mailbox, statuses),
+        calls := Calls(ctx, mailbox, statuses, stats, checkpoints, starting),
         GroupCalls(calls, mailbox, collective),
         dispatch := EventDispatch(ctx, mailbox, statuses, stats),
-        events := Events(ctx, mailbox, statuses, dispatch),
+        events := Events(ctx, mailbox, statuses, dispatch, MissedEvents(ctx, roles)),
         sources := EventSources(ctx, mailbox, statuses, events),
-        members := Members(ctx, mailbox, statuses, dispatch, events, sources),
-        runnables := Runnables(ctx, mailbox, stats),
+        members := Members(ctx, mailbox, dispatch, events, sources),
+        runnables := Runnables(ctx, mailbox, stats, starting.wait),
         Handshakes(ctx, mailbox),
         Reports(
             ctx,
@@ -128,23 +132,27 @@ def wire(
             log_remote,
             time.monotonic(),
             runnables=runnables,
+            dispatch=dispatch,
+            starting=starting,
         ),
         Inquiry(name, mailbox),
     )
     controls: dict[str, Callable[[Request], Any]] = {
         "subscribe": sources.add_subscriber,
         "unsubscribe": sources.remove_subscriber,
+        LEAVE: sources.take_leave,
         "discontinue": events.discontinue,
         EXPLAIN: calls.explain,
         PARAMETERS: calls.describe,
         KEEP: calls.keep_payload,
         REPORT: lambda _: report(),
         ACCOUNT: lambda request: mailbox.account.export(*request.content),
-        **members.controls(),
+        IN_SERVICE: starting.answer,
         **parts.handshakes.controls(),
     }
     mailbox.server.accept[Kind.CONTROL] = partial(_accept_control, name, controls)
     mailbox.on_presence(members.presence_changed)
+    mailbox.on_presence(starting.presence_changed)
     mailbox.transport.forgive(checkpoints.survived)
     ctx.relationships.add_listener(members.relationship_changed)
     return parts

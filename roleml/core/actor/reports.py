@@ -10,15 +10,18 @@ import os
 import socket
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 import roleml
+from roleml.core.actor.event_dispatch import EventDispatch
 from roleml.core.actor.event_sources import EventSources
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.handler_stats import BUCKETS_S, HandlerStats
 from roleml.core.actor.runnables import Runnables
+from roleml.core.actor.starting import Starting
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context
 from roleml.core.role.base import Role
@@ -54,6 +57,8 @@ class Reports:
     since_s: float
     build: str = field(default_factory=build_id)  # at the start, since an update may replace the files
     runnables: Runnables = field(kw_only=True)
+    dispatch: EventDispatch = field(kw_only=True)
+    starting: Starting = field(kw_only=True)
 
     def make(self) -> Report:
         """Describe the state of the actor in JSON types. Ages and durations are in seconds.
@@ -65,6 +70,12 @@ class Reports:
         now, received, sent = time.monotonic(), self.mailbox.transport.stats(), self.mailbox.stats.sent
         waiting = self.mailbox.unanswered
         passes = public_passes(self.ctx.profile.name)
+        unless_empty = {
+            "passes": [each._asdict() for each in passes],
+            "events_waiting": dict(Counter(job.role for job in self.dispatch.backlog())),
+            "missed_events": self.events.losses.counts(),
+            "missing_members": self.starting.missing()[:MOST_WAITING],
+        }
         return {
             "actor": self.ctx.profile.name,
             "version": roleml.__version__,
@@ -78,7 +89,7 @@ class Reports:
             "has_account": True,
             "roles": {name: told for name in list(self.roles) if (told := self._role(name))},
             "running": {name: self.stats.running(name) for name in list(self.roles)},
-            **({"passes": [each._asdict() for each in passes]} if passes else {}),
+            **{key: value for key, value in unless_empty.items() if value},
             "relationships": {
                 name: sorted(map(str, self.ctx.relationships.get_relationship_view(name)))
                 for name in self.ctx.relationships.all_relationships()
@@ -276,6 +287,9 @@ _OPTIONAL = {
     "clock_ahead_s": _number,
     "certificate_ends_at": _or_none(_number),
     "running": _mapping(_mapping(_number)),
+    "events_waiting": _mapping(_number),
+    "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
+    "missing_members": _list(_text),
 }
 
 

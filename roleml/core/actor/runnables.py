@@ -26,7 +26,11 @@ GRACE_S = 5.0
 class Runnables:
     """The threads of an actor's runnable roles."""
 
-    def __init__(self, ctx: Context, mailbox: Mailbox, stats: HandlerStats) -> None:
+    def __init__(
+        self, ctx: Context, mailbox: Mailbox, stats: HandlerStats, await_members: Callable[[str], bool]
+    ) -> None:
+        """`await_members` is called with the name of a role before its run(), which is left out on False."""
+        self._await_members = await_members
         self._ctx = ctx
         self._mailbox = mailbox
         self._stats = stats
@@ -54,7 +58,8 @@ class Runnables:
         failure: BaseException | None = None
         with self._ctx.activate():
             try:
-                role.run()
+                if self._await_members(name):
+                    role.run()
             except Exception as error:
                 failure = error
                 if self._mailbox.is_released(name) and isinstance(error, HandlerError):

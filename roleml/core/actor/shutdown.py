@@ -42,6 +42,8 @@ class Shutdown:
                     deadline = Deadline(LAST_MOMENT_S)
             if self.deadline.exhausted:
                 self._parts.event_dispatch.drop_backlog(report=not self.killed)
+            if not self.killed:
+                self._parts.events.take_leave()
             for name, control in reversed(list(self._parts.statuses.ctrls.items())):
                 try:
                     if not control.terminate_within(LAST_MOMENT_S if self.in_time else 0.0):

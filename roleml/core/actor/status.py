@@ -13,6 +13,8 @@ from roleml.shared.suggestions import did_you_mean
 
 RoleStatusCallback = Callable[[str, Status], Any]
 
+_IN_SERVICE = Status.READY | Status.PAUSING | Status.PAUSED | Status.RESUMING
+
 
 class RoleStatusManager:
     """The status controls of an actor's roles. Each exists from the role's addition to its termination.
@@ -39,6 +41,11 @@ class RoleStatusManager:
             hint = did_you_mean(name, self._controls)
             raise NoSuchRoleError(f"{self._host} has no role instance {name!r}{hint}")
         return control
+
+    def is_in_service(self, name: str) -> bool:
+        """Return True if a role has started, and is not ending."""
+        control = self._controls.get(name)
+        return control is not None and control.status in _IN_SERVICE
 
     def check_takes_part(self, name: str) -> None:
         """Check that this role may currently subscribe to events and be subscribed to.

@@ -10,6 +10,7 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from roleml.core.actor.conditions import Condition, check_conditions
+from roleml.core.actor.event_gaps import Position
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import EventSubscriptionMode, Message
 from roleml.messaging.envelope import Address
@@ -24,6 +25,11 @@ class ChannelID(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.source}.{self.channel}"
+
+    @property
+    def is_status(self) -> bool:
+        """True for the heartbeat and the log of an actor. Nobody waits for these events, or misses them."""
+        return self.source.instance_name == "actor" and self.channel in ("heartbeat", "log")
 
 
 @dataclass(eq=False)
@@ -40,6 +46,7 @@ class Subscription:
     handler: Callable[[RoleInstanceID, Mapping[str, Any], Mapping[str, Any]], Any]
     conditions: tuple[Condition, ...] = ()
     mode: EventSubscriptionMode = "forever"
+    one_at_a_time: bool = False
     #: the number of messages emitted before; ``None``: the source has not accepted the subscription (yet)
     since: int | None = field(default=None, init=False)
     #: true after the only message of a ``once`` subscription
@@ -49,6 +56,11 @@ class Subscription:
     def active(self) -> bool:
         """True if the source has accepted the subscription, and it has not ended."""
         return self.since is not None and not self.ended
+
+    @property
+    def terms(self) -> tuple[object, ...]:
+        """The handler with its options. Subscribing again with the same ones changes nothing."""
+        return self.handler, self.conditions, self.mode, self.one_at_a_time
 
     def accept(self, sequence: int) -> None:
         """Begin with the messages after this number.
@@ -87,6 +99,7 @@ class Inlet:
         self.registered = False
         #: true if the role of the source has ended; its successor needs a new subscription
         self.discontinued = False
+        self.position = Position()
         self._subscriptions: dict[tuple[str, str], Subscription] = {}
 
     def all(self) -> tuple[Subscription, ...]:
@@ -98,8 +111,8 @@ class Inlet:
     def add(self, new: Subscription) -> bool:
         """Add or replace a subscription. If an equal one exists, return False and change nothing."""
         key = new.subscriber, new.tag
-        old, wanted = self._subscriptions.get(key), (new.handler, new.conditions, new.mode)
-        if old is not None and not old.ended and (old.handler, old.conditions, old.mode) == wanted:
+        old = self._subscriptions.get(key)
+        if old is not None and not old.ended and old.terms == new.terms:
             return False
         self._subscriptions[key] = new
         return True
@@ -134,8 +147,9 @@ class Inlets:
     def __init__(self, lock: threading.Lock) -> None:
         self._lock = lock
         self._by_actor: dict[str, dict[tuple[Address, str], Inlet]] = {}
-        #: begins with the time, so that a restarted actor has higher numbers than before
-        self._numbers = count(time.time_ns())
+        #: the time, so that a restarted actor has higher numbers than before
+        self.first_number = time.time_ns()
+        self._numbers = count(self.first_number)
 
     def all(self) -> list[Inlet]:
         return [inlet for actor in list(self._by_actor) for inlet in self.of(actor)]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from roleml.core.actor.actor import Actor, BaseActor
 from roleml.core.actor.checkpoints import CheckpointError
+from roleml.core.actor.starting import WAIT_KEY, listeners_by_actor, with_listeners
 from roleml.core.builders.components import (
     Component,
     find_component,
@@ -26,7 +27,14 @@ from roleml.core.builders.errors import ConfigError, Problems, outline, placed, 
 from roleml.core.builders.keys import ACTOR, ActorBootstrapSpec, RoleDescriptor, snapshot
 from roleml.core.builders.role import RoleBuilder, install_role
 from roleml.core.builders.value_types import Record, without_empty
-from roleml.core.context import ActorProfile, Context, RoleInstanceID, are_instance_ids, check_name
+from roleml.core.context import (
+    ActorProfile,
+    Context,
+    RoleInstanceID,
+    are_instance_ids,
+    as_instance,
+    check_name,
+)
 from roleml.core.logs import LogConsoleType, configure_logging, end_failed_start, warn_once
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.transport import check_url
@@ -63,6 +71,8 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
     allow_pickle: bool | None
     pickle_key_file: str | os.PathLike[str] | None
     relationship_links: dict[str, str]
+    wait_for_members_s: float | None
+    also_wait_for: list[str]
     element_preset: dict[Any, Mapping[str, Any]]
     collective_implementor: Any
     workdir: str | os.PathLike[str]
@@ -172,6 +182,8 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
             self._build_roles()
             actor = self.artifacts.actor = self._create_actor(ctx, self.handshakes)
             try:
+                if self.wait_for_members_s is not None:
+                    actor.wait_for_members(self.wait_for_members_s, self._others_to_wait_for(Problems()))
                 self._setup(actor)
             except BaseException:
                 actor.stop()
@@ -301,6 +313,16 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
             problems.add(path, str(error), at_value=True)
             return None
 
+    def _others_to_wait_for(self, problems: Problems) -> list[RoleInstanceID]:
+        """Parse the key `also_wait_for`."""
+        if self.also_wait_for and self.wait_for_members_s is None:
+            problems.add(("also_wait_for",), "this key needs a time to wait; add 'wait_for_members_s'")
+        parsed = [
+            self._parse_instance(item, ("also_wait_for", position), problems)
+            for position, item in enumerate(self.also_wait_for)
+        ]
+        return [instance for instance in parsed if instance is not None]
+
     def _build_context(self, profile: ActorProfile) -> Context:
         problems = Problems()
         relationships = {
@@ -355,6 +377,7 @@ class BaseActorBuilder(ABC, Generic[ActorType]):
         self._find_components(problems)
         refuse_container(self.containerize, problems)
         self._check_broker(actor_name, problems)
+        self._others_to_wait_for(problems)
         problems.raise_if_any()
 
     def _check_broker(self, name: str, problems: Problems) -> None:
@@ -391,3 +414,28 @@ class ActorBuilder(BaseActorBuilder[Actor]):
         if text and "/" not in text:
             return RoleInstanceID(check_name("actor", text), "actor")
         return super()._parse_instance_name(text, own_name)
+
+
+def with_all_listeners(configs: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the configurations of all actors, in which `wait_for_members_s` includes those who name each.
+
+    One with errors stays as it is, and its own builder reports them.
+    """
+    if all(config.get(WAIT_KEY) is None for config in configs):
+        return list(configs)
+    names: dict[int, str] = {}
+    actors = []
+    for position, config in enumerate(configs):
+        builder = ActorBuilder()
+        try:
+            builder.load_config(config)
+        except ConfigError:
+            continue
+        names[position] = config["name"]
+        relationships = {name: map(as_instance, each) for name, each in builder.relationships.items()}
+        actors.append((config["name"], builder.roles.keys(), relationships))
+    listeners = listeners_by_actor(actors)
+    return [
+        with_listeners(config, listeners.get(names.get(position, ""), ()))
+        for position, config in enumerate(configs)
+    ]

@@ -35,6 +35,7 @@ from roleml.core.builders.value_types import (
     ListOf,
     MappingOf,
     Name,
+    Number,
     Path,
     Record,
     Text,
@@ -213,6 +214,22 @@ class ActorBootstrapSpec(TypedDict, total=False):
         Field(
             MappingOf(Text("an alias"), Text("a relationship name"), "aliases to relationship names"),
             "aliases of relationships, as 'alias: relationship'",
+        ),
+    ]
+    wait_for_members_s: Annotated[
+        float,
+        Field(
+            Number("a time in seconds", 0),
+            "the longest time for which the work of starting roles waits until all members of the "
+            "relationships are in service; with it, actors can start in any order",
+        ),
+    ]
+    also_wait_for: Annotated[
+        Sequence[str],
+        Field(
+            ListOf(_InstanceName(), "role instances"),
+            "further roles for 'wait_for_members_s', such as subscribers; a file that lists all actors adds "
+            "those whose relationships name this actor",
         ),
     ]
     element_preset: Annotated[

@@ -70,6 +70,7 @@ class RoleHost(Protocol):
         *,
         conditions: Mapping[str, Any] | None = None,
         mode: EventSubscriptionMode = "forever",
+        one_at_a_time: bool = False,
     ) -> object: ...
     def unsubscribe(self, name: str, target: RoleInstanceID, channel_name: str) -> None: ...
     def emit(self, name: str, channel_name: str, message: Message) -> None: ...
@@ -389,12 +390,15 @@ class Role:
         *,
         conditions: dict[str, Any] | None = None,
         mode: EventSubscriptionMode = "forever",
+        one_at_a_time: bool = False,
     ) -> None:
         """Call ``handler(source, args, payloads)`` for every matching event of ``target`` from now on.
 
         When this returns, the source has registered the subscription. Subscribing again to the same channel
         replaces the handler. The subscription ends with the source, also when its actor is lost. Only
         ``@EventHandler`` subscribes again by itself.
+
+        With ``one_at_a_time``, this role's next event from ``target`` waits until the handler has returned.
 
         Raises:
             ValueError: ``conditions`` has an unknown operator, or ``mode`` is unknown.
@@ -404,7 +408,10 @@ class Role:
             ChannelNotFoundError: the target role has no such event.
             HandlerError: the actor or role of the source does not exist or is not open.
         """
-        self.base.subscribe(self._name, target, channel_name, handler, conditions=conditions, mode=mode)
+        options: dict[str, Any] = {"conditions": conditions, "mode": mode}
+        if one_at_a_time:  # a host that was written for an earlier release lacks this argument
+            options["one_at_a_time"] = True
+        self.base.subscribe(self._name, target, channel_name, handler, **options)
 
     def unsubscribe(self, target: RoleInstanceID, channel_name: str) -> None:
         """End the subscription to that event, regardless of its handler.

@@ -64,6 +64,7 @@ class EventHandlerProperties:
     conditions: Mapping[str, Any] = field(default_factory=dict)
     mode: EventSubscriptionMode = "forever"
     extra_filter: Callable[[RoleInstanceID], bool] = _everyone
+    one_at_a_time: bool = False
 
 
 @dataclass(frozen=True)
@@ -290,6 +291,8 @@ class EventHandler(HandlerDecorator):
         conditions: only handle messages whose args meet all of these, e.g. ``{'loss__lt': 0.5}``.
         mode: ``'once'`` ends the subscription with the first matching message.
         extra_filter: only subscribe to members for which this returns true.
+        one_at_a_time: let the role's next event from the same member wait until the method has returned. By
+            default, the handlers begin in the order of the events, and may overlap.
     """
 
     def __init__(
@@ -301,6 +304,7 @@ class EventHandler(HandlerDecorator):
         conditions: Mapping[str, Any] | None = None,
         mode: EventSubscriptionMode = "forever",
         extra_filter: Callable[[RoleInstanceID], bool] = _everyone,
+        one_at_a_time: bool = False,
     ) -> None:
         super().__init__(expand=expand)
         if not isinstance(relationship, str):
@@ -315,7 +319,12 @@ class EventHandler(HandlerDecorator):
                 f"conditions map names to values, such as {{'loss__lt': 0.5}}; these are {conditions!r}"
             )
         self.properties = EventHandlerProperties(
-            relationship, to_standardized_name(channel_name), dict(conditions or {}), mode, extra_filter
+            relationship,
+            to_standardized_name(channel_name),
+            dict(conditions or {}),
+            mode,
+            extra_filter,
+            one_at_a_time,
         )
 
     def _expanding(self, method: Handler) -> Handler:

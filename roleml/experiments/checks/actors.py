@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from roleml.core.actor.starting import LISTENERS_KEY, WAIT_KEY
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.builders.components import COMPONENT_KEYS, find_component
 from roleml.core.builders.errors import Problems
@@ -14,6 +15,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.context import Relationships
 from roleml.experiments.checks.consistency import ActorView, Check, Member, items, one_or_many
 from roleml.experiments.checks.findings import Code, Findings
+from roleml.library.conductor.deployment import shared_wait_s
 from roleml.messaging.transport import check_url
 
 if TYPE_CHECKING:
@@ -32,6 +34,10 @@ class ActorsCheck(Check):
             if not isinstance(self.config["profiles"], list) or not self.config["profiles"]:
                 self.error(("profiles",), "'profiles' is a list of actor configurations", Code.PROFILES)
                 return self.findings
+            if self.config.get(WAIT_KEY) is not None:
+                problems = Problems(self.marks)
+                ACTOR.fields[WAIT_KEY].kind.check(self.config[WAIT_KEY], (WAIT_KEY,), problems)
+                self.findings.errors.extend(problems)
             configs = [(profile, ("profiles", i)) for i, profile in enumerate(self.config["profiles"])]
         for config, path in configs:
             self._check_actor(config, path)
@@ -56,7 +62,11 @@ class ActorsCheck(Check):
             text = f"there are two actors named {name!r}; rename one of them"
             self.error((*path, "name"), text, Code.NAME, at_value=True)
             return
-        actor = self.actors[name] = ActorView(name, path)
+        actor = self.actors[name] = ActorView(name, path, waits=config.get(WAIT_KEY) is not None)
+        if config.get(LISTENERS_KEY) and not actor.waits and shared_wait_s(self.config) is None:
+            self.error(
+                (*path, LISTENERS_KEY), f"this key needs a time to wait; add {WAIT_KEY!r}", Code.NO_EFFECT
+            )
         for role_name, spec in items(config.get("roles")):
             role = self.role(role_name, spec, (*path, "roles", role_name), role_builder)
             if isinstance(role_name, str):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
 from typing import NamedTuple
 
@@ -31,6 +31,12 @@ def calls_of(cls: type[Role]) -> set[tuple[str, str]]:
     return found.union(getattr(cls, "indirect_calls", ()))
 
 
+def calls_without_wait(cls: type[Role]) -> set[tuple[str, str]]:
+    """Return those of `calls_of` that fail before their callee's start, and are not the library's own."""
+    bases = [base for base in cls.__mro__ if not base.__module__.startswith("roleml.")]
+    return {call for call in _calls_in(bases, cls, _CALL_METHODS - {"call_task"}) if call is not None}
+
+
 def has_computed_calls(cls: type[Role]) -> bool:
     """Return True if a role class makes a remote call whose target or channel is only known at run time."""
     return None in _all_calls(cls)
@@ -38,8 +44,13 @@ def has_computed_calls(cls: type[Role]) -> bool:
 
 def _all_calls(cls: type[Role]) -> set[tuple[str, str] | None]:
     """Return `(relationship, channel)` for the remote calls in a role's source, and None for unclear ones."""
+    return _calls_in(cls.__mro__, cls, _CALL_METHODS)
+
+
+def _calls_in(bases: Iterable[type], cls: type[Role], verbs: set[str]) -> set[tuple[str, str] | None]:
+    """Return the calls by methods such as "call_task" in the source of some bases of a role class."""
     calls: set[tuple[str, str] | None] = set()
-    for base in cls.__mro__:
+    for base in bases:
         if issubclass(base, Role) and base is not Role:
             try:
                 tree = ast.parse(textwrap.dedent(inspect.getsource(base)))
@@ -48,7 +59,7 @@ def _all_calls(cls: type[Role]) -> set[tuple[str, str] | None]:
             constants = getattr(inspect.getmodule(base), "__dict__", {})
             for method in ast.walk(tree):
                 if isinstance(method, ast.FunctionDef):
-                    calls.update(_MethodAnalysis(method, cls, constants).calls())
+                    calls.update(_MethodAnalysis(method, cls, constants).calls(verbs))
     return calls
 
 
@@ -105,12 +116,12 @@ class _MethodAnalysis:
                 if _start(name) <= last:
                     return
 
-    def calls(self) -> Iterator[tuple[str, str] | None]:
+    def calls(self, verbs: set[str]) -> Iterator[tuple[str, str] | None]:
         """Yield `(relationship, channel)` for each `self.call(...)` or the like, or None if it is unclear."""
         for node in ast.walk(self._tree):
             if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):
                 continue
-            if _is_self(node.func.value) and node.func.attr in _CALL_METHODS:
+            if _is_self(node.func.value) and node.func.attr in verbs:
                 keywords = {keyword.arg: keyword.value for keyword in node.keywords}
                 named = (keywords[name] for name in ("target", "group", "channel_name") if name in keywords)
                 target, channel, *_ = (*node.args, *named, None, None)

@@ -61,6 +61,8 @@ class ActorView:
     links: dict[str, tuple[str, KeyPath]] = field(default_factory=dict)
     #: True if the file lists all roles of this actor; otherwise, its own configuration adds others
     complete: bool = True
+    #: True if its own configuration has the key `wait_for_members_s`
+    waits: bool = False
 
     def members(self, name: str) -> list[Member]:
         """Return the members of this actor's relationship `name`, which may be an alias."""
@@ -96,6 +98,10 @@ class Check:
     def warn(self, path: KeyPath, text: str, code: Code, *, at_value: bool = False) -> None:
         """Record a warning at the configuration key `path`, or with `at_value` at that key's value."""
         self.findings.warnings.append(self._problem(path, text, code, at_value=at_value))
+
+    def add_note(self, path: KeyPath, text: str, code: Code) -> None:
+        """Record a suggestion at the value of the configuration key `path`."""
+        self.findings.notes.append(self._problem(path, text, code, at_value=True))
 
     def check_old_keys(self, actor: Any, path: KeyPath) -> None:
         """Report keys of RoleML 0.3 in an actor's configuration that have no effect or are not supported."""

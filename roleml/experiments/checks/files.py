@@ -16,6 +16,7 @@ from roleml.experiments.checks.consistency import Check, listed, mappings
 from roleml.experiments.checks.findings import Code, Findings
 from roleml.experiments.checks.models import check_models
 from roleml.experiments.checks.runs import RunCheck
+from roleml.experiments.checks.start_order import note_start_order
 from roleml.experiments.short_form import options
 from roleml.library.conductor.types import RUN, TEMPLATE
 from roleml.shared.importing import importing_from
@@ -107,6 +108,13 @@ def check_config(
         check.is_short = short is not None
         check.check()
         _check_library(check)
+        if short is None and not check.findings.errors:
+            with_roles = check
+            if profiles_have_roles and isinstance(check, RunCheck):  # a list with a section `experiment`
+                with_roles = ActorsCheck(config, marks)
+                with_roles.check()
+            note_start_order(with_roles)
+            check.findings.notes = with_roles.findings.notes
     if short is not None:
         for problems in (check.findings.errors, check.findings.warnings):
             relocated = [_relocate_to_user_option(problem, short, marks) for problem in problems]

@@ -26,6 +26,7 @@ class Code(Enum):
     OPEN = "RML-C112"
     ROUNDS = "RML-C113"
     MODEL = "RML-C114"
+    START_ORDER = "RML-C115"
 
 
 @dataclass
@@ -34,6 +35,8 @@ class Findings:
 
     errors: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
+    #: suggestions for a configuration that may well be right; `sorted` leaves them out
+    notes: list[Problem] = field(default_factory=list)
 
     def sorted(self) -> list[tuple[str, Problem]]:
         """Return `("error" or "warning", problem)` for all findings, in file order and without duplicates."""

@@ -39,6 +39,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
         CommandError: a file is missing or is not YAML, or its section `experiment` has errors.
         TypeError: a value that must be a mapping or a list is not one.
     """
+    from roleml.core.builders.actor import with_all_listeners
     from roleml.core.builders.errors import Problems, WrongTypeError
 
     document, marks = _load_yaml(path)
@@ -52,7 +53,7 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
             problems.add(("profiles",), "expected a list of actor configurations", WrongTypeError)
             problems.raise_if_any()
         _warn_of_conductor_keys(document, marks)
-        shared = _shared_actor_settings(document, marks)
+        shared = {**_shared_wait(document, marks), **_shared_actor_settings(document, marks)}
         for index, profile in enumerate(profiles):
             _require_mapping(profile, marks, ("profiles", index))
         configs = [
@@ -63,7 +64,8 @@ def read_launches(path: str | os.PathLike[str], common: str | os.PathLike[str] |
         shared, shared_marks = _load_yaml(common)
         _require_mapping(shared, shared_marks)
         configs = [({**config, **shared}, marks.overlaid(shared_marks)) for config, marks in configs]
-    return [Launch(config, marks) for config, marks in configs]
+    completed = with_all_listeners([config for config, _ in configs])
+    return [Launch(config, marks) for config, (_, marks) in zip(completed, configs, strict=True)]
 
 
 def _refuse_whole_run(document: Mapping[str, Any], marks: Marks, path: str | os.PathLike[str]) -> None:
@@ -81,6 +83,23 @@ def _refuse_whole_run(document: Mapping[str, Any], marks: Marks, path: str | os.
             f"{path} has the section {form_of(document).name!r}, so it describes a whole run, not actors; "
             f"{simulate}, or on real sites with 'roleml submit {path}'"
         )
+
+
+def _shared_wait(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:
+    """Return `wait_for_members_s` from the top of a list of actors. Raises CommandError if it is wrong."""
+    from roleml.core.actor.starting import WAIT_KEY
+    from roleml.core.builders.errors import ConfigError, Problems
+    from roleml.core.builders.keys import ACTOR
+
+    if document.get(WAIT_KEY) is None:
+        return {}
+    problems = Problems(marks)
+    ACTOR.fields[WAIT_KEY].kind.check(document[WAIT_KEY], (WAIT_KEY,), problems)
+    try:
+        problems.raise_if_any()
+    except ConfigError as error:
+        raise CommandError(str(error), of=error) from error
+    return {WAIT_KEY: document[WAIT_KEY]}
 
 
 def _shared_actor_settings(document: Mapping[str, Any], marks: Marks) -> Mapping[str, Any]:
@@ -109,7 +128,8 @@ def _warn_of_conductor_keys(document: Mapping[str, Any], marks: Marks) -> None:
     """Log a warning if a list of actors has keys such as `roles`, which only a Conductor would deploy."""
     from roleml.library.conductor.types import RUN, TEMPLATE
 
-    unused = ({*RUN.fields, *TEMPLATE.fields} - {"profiles", "experiment", "fixed"}) & set(document)
+    used = {"profiles", "experiment", "fixed", "wait_for_members_s"}
+    unused = ({*RUN.fields, *TEMPLATE.fields} - used) & set(document)
     if unused:
         first = min(unused, key=list(document).index)
         logger.warning(

@@ -60,6 +60,10 @@ class Device(Role, Runnable):
     The hub's own machine has no `record`, and no owner who approves runs.
     """
 
+    #: The hub's event only hastens the next check-in, so a slow site must not hold it up.
+    needs_first_events = False
+    tolerates_missed_events = True
+
     def __init__(
         self,
         settings: Callable[[], DeviceSettings],

@@ -247,6 +247,8 @@ def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any])
     """Refuse the virtual clock, and warn of other settings for simulations, except the `noted` options."""
     if experiment.clock != "real":
         raise CommandError("a submitted run has real sites, and so real time; remove 'clock: virtual'")
+    if experiment.start_within_s is not None:
+        raise CommandError("only simulated actors start at random times; remove 'start_within_s'")
     if experiment.track and "track" not in noted:
         logger.warning("'track' has no effect on a submitted run; roleml fetch gets its metrics")
     if experiment.stack > 1 and "stack" not in noted:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
+from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.login import with_option
 from roleml.hub.common.messages import HUB, Assignment
@@ -20,6 +21,7 @@ from roleml.messaging.transport import (
     Absence,
     Presence,
     Receiver,
+    RollCall,
     Stats,
     Transport,
     open_transport,
@@ -146,6 +148,16 @@ class _RunTransport(Transport):
 
     def unsubscribe(self, source: Address, channel: str) -> None:
         self._inner.unsubscribe(self._address_at_broker(source), channel + self._network.suffix)
+
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:
+        self._inner.follow(self._address_at_broker(source), channel + self._network.suffix, stream)
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        if roll_call.endpoint == NATIVE_ROLE_NAME:  # each question would cost the deployment a round trip
+            return False
+        channel = roll_call.channel + self._network.suffix
+        subscribed = set(map(self._network.session, roll_call.subscribed))
+        return self._inner.is_awaited(roll_call._replace(channel=channel, subscribed=subscribed))
 
     def watch(self, actor: str) -> None:
         self._inner.watch(self._network.session(actor))

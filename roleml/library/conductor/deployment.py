@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.core.actor.actor import BaseActor
 from roleml.core.actor.native import NATIVE_ROLE_NAME
+from roleml.core.actor.starting import WAIT_KEY, listeners_by_actor
 from roleml.core.context import RoleInstanceID, are_instance_ids, parse_instances
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import (
@@ -21,6 +22,7 @@ from roleml.core.role.exceptions import (
 )
 from roleml.library.conductor.types import RunSpec
 from roleml.names import with_released_names
+from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import RoleMLError
 
 logger = logging.getLogger("roleml.conductor")
@@ -80,6 +82,8 @@ class Deployment:
         self._failures: list[tuple[str, str, Exception]] = []
         #: on a repeated deployment: the roles that the actor still hosts
         self._hosted: set[str] = set()
+        self._wait_s = shared_wait_s(spec)
+        self._listeners = {} if self._wait_s is None else listeners_in(spec)
 
     def run(self, former: Iterable[str] = ()) -> None:
         """End the last deployment, also on its ``former`` actors. Then deploy to this one, and the others.
@@ -237,14 +241,40 @@ class Deployment:
         for alias, original in (spec.get("relationship_links") or {}).get(actor, {}).items():
             link = {"from_relationship_name": alias, "to_relationship_name": original}
             yield f"relationship links '{alias}'", partial(call, "add-relationship-link", args=link)
-        for name, role in (spec.get("roles") or {}).get(actor, {}).items():
+        roles = (spec.get("roles") or {}).get(actor, {})
+        if roles and self._wait_s is not None:
+            own = [RoleInstanceID(actor, name) for name in roles]  # they start one after the other
+            wait = {"timeout_s": self._wait_s, "others": [*own, *self._listeners.get(actor, ())]}
+            yield WAIT_KEY, partial(self._ask_to_wait, native, wait)
+        for name, role in roles.items():
             if name in self._hosted:
                 continue
             assignment = {"name": name, "spec": role if isinstance(role, Mapping) else {"class": role}}
             yield f"roles '{name}'", partial(self._assign, native, assignment)
 
+    def _ask_to_wait(self, native: RoleInstanceID, wait: dict[str, Any]) -> None:
+        try:
+            self._role.call(native, "wait-for-members", args=wait)
+        except ChannelNotFoundError as error:
+            raise CallerError("its release does not know this key; update RoleML there") from error
+
     def _assign(self, native: RoleInstanceID, assignment: dict[str, Any]) -> None:
         self._role.call_task(native, "assign-role", args=with_released_names(assignment)).result()
+
+
+def shared_wait_s(config: Mapping[str, Any]) -> float | None:
+    """Return the `wait_for_members_s` that a file with several actors gives to all of them."""
+    of_section: float | None = value_at(config, "experiment", "actor", WAIT_KEY)
+    return config.get(WAIT_KEY) if of_section is None else of_section
+
+
+def listeners_in(spec: Mapping[str, Any]) -> dict[str, list[RoleInstanceID]]:
+    """Return for each actor of an expanded run configuration the roles of all others that name it."""
+    roles = spec.get("roles") or {}
+    return listeners_by_actor(
+        (actor, roles.get(actor) or (), {name: members_of(name, each, actor) for name, each in own.items()})
+        for actor, own in (spec.get("relationships") or {}).items()
+    )
 
 
 def members_of(

@@ -73,8 +73,9 @@ def outline(template: Mapping[str, Any], conductor: str, warn: Callable[[str], o
         "deployment_order": _order(template.get("deployment_order") or (), actors, conductor),
         "fixed": True,
     }
-    if template.get("experiment") is not None:
-        spec["experiment"] = copy.deepcopy(template["experiment"])
+    for key in ("wait_for_members_s", "experiment"):
+        if template.get(key) is not None:
+            spec[key] = copy.deepcopy(template[key])
     return spec
 
 

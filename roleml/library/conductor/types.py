@@ -142,6 +142,10 @@ _Relationships = Annotated[
         "named like the relationship",
     ),
 ]
+WAIT_FOR_MEMBERS = Field(
+    ACTOR.fields["wait_for_members_s"].kind,
+    "this key for all actors: each begins its work when its members are there, and those that name it",
+)
 _Fleet = Annotated[Mapping[str, Any], Field(FLEET, "the sites that `roleml submit` asks for")]
 _Fixed = Annotated[bool, Field(Flag(), "use this configuration without expanding patterns", default=False)]
 
@@ -169,6 +173,7 @@ class RunSpec(TypedDict, total=False):
     deployment_order: Annotated[
         Sequence[str], Field(ListOf(_ACTOR, "actor names"), "the actors to deploy first, one after the other")
     ]
+    wait_for_members_s: Annotated[float, WAIT_FOR_MEMBERS]
     fixed: _Fixed
     experiment: Annotated[Mapping[str, Any], EXPERIMENT]
     fleet: _Fleet
@@ -234,6 +239,7 @@ class RunSpecTemplate(TypedDict, total=False):
     deployment_order: Annotated[
         Sequence[str], Field(ListOf(PATTERN, "patterns"), "the actors to deploy first, one after the other")
     ]
+    wait_for_members_s: Annotated[float, WAIT_FOR_MEMBERS]
     fixed: _Fixed
     experiment: Annotated[Mapping[str, Any], EXPERIMENT]
     fleet: _Fleet

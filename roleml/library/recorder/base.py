@@ -27,6 +27,9 @@ class MetricsRecorder(Role):
             a row for each value), `tensorboard` and `mlflow` (folders of these programs).
     """
 
+    #: a run that is recorded may restart its recorder, and needs no metric for its result
+    tolerates_missed_events = True
+
     writers: Element[Writers] = Element(
         Writers, default_constructor=Writers, default_destructor=methodcaller("close")
     )

@@ -32,7 +32,9 @@ class Bindings:
     Changes are applied one after the other, so that they cannot conflict.
     """
 
-    def __init__(self, operations: Operations) -> None:
+    def __init__(self, operations: Operations, *, is_provisioned: bool = False) -> None:
+        """A user that `is_provisioned` may not declare the exchanges of other actors."""
+        self._is_provisioned = is_provisioned
         self._operations = operations
         self._lock = threading.Lock()
         self._wanted: dict[Binding, set[str]] = {}
@@ -101,14 +103,15 @@ class Bindings:
 
     def retry(self, actor: str) -> None:
         """Bind the queue to the event channels of an actor that has just announced itself."""
-        late = [binding for binding in self._missing if binding.exchange.startswith(f"x.{actor}.")]
+        prefixes = (f"x.{actor}.", topology.waiting_exchange(actor))
+        late = [binding for binding in self._missing if binding.exchange.startswith(prefixes)]
         if late:
             self._operations.begin(partial(self._apply, late), lambda error: None)
 
     def _apply(self, bindings: Collection[Binding], _: pika.channel.Channel) -> Steps:
         """Create or delete bindings, according to their current owners.
 
-        A missing exchange is not created here, since its source may have left and would never delete it.
+        An event's exchange is not created here, since its source may have left and would never delete it.
         """
         # New ones come first, so that no event is lost if conditions change. Two matches deliver an event
         # once.
@@ -120,6 +123,14 @@ class Bindings:
                     self._missing.discard(binding)
             if wanted == made:
                 continue
+            if wanted and binding.exchange.endswith(topology.WAITING) and not self._is_provisioned:
+                error = yield self._operations.channels.aside(
+                    topology.declare_with_mark(self._queue, binding)
+                )
+                if error is None:  # otherwise, it may exist as the permanent exchange of a provisioned actor
+                    self._made.add(binding)
+                    self._missing.discard(binding)
+                    continue
             operation = "queue_bind" if wanted else "queue_unbind"
             arguments = dict(binding.arguments) or None
             error = yield self._operations.channels.aside(

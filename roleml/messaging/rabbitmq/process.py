@@ -83,7 +83,7 @@ class Process:
         self.channels = Channels(self.consuming)
         self.operations = Operations(self.channels, "this process")
         self.operations.owner = self
-        self.bindings = Bindings(self.operations)
+        self.bindings = Bindings(self.operations, is_provisioned=url.identity_of(first) is not None)
         self.subscriptions = Subscriptions(self.bindings, self.receivers)
         self.wills = LastWills(self.consuming, url.user, self.boots)
         #: bodies of large events and service requests

@@ -54,6 +54,8 @@ class Outgoing:
     message_id: str = ""
     #: whether the publisher has it: nothing that is published later can overtake it
     published: bool = False
+    #: whether its exchange may vanish at any time; the message then counts as returned
+    may_lack_exchange: bool = False
     # set by the publisher
     returned: bool = False
     #: whether the broker has refused it since it was sent last
@@ -175,10 +177,24 @@ class Publisher:
     def _closed(self, channel: pika.channel.Channel, reason: BaseException) -> None:
         current = channel in (self._channel, self._refusing) and not self._stopped
         if current and channel.connection.is_open:
-            if channel is self._channel:
+            if not self._return_without_exchange(reason) and channel is self._channel:
                 logger.error("the broker closed the channel for sending: %s; opening another", reason)
             self.disconnected()
             self.connected()
+
+    def _return_without_exchange(self, reason: BaseException) -> bool:
+        """Settle the messages that may lack the exchange which the broker names. False if there are none."""
+        tags = [
+            tag
+            for tag, message in self._unconfirmed.items()
+            if message.may_lack_exchange and message.exchange in str(reason)
+        ]
+        returned = [self._unconfirmed.pop(tag) for tag in tags]
+        for message in returned:
+            message.returned = True
+            message.settle()
+        self._advance_drains(returned)
+        return bool(returned)
 
     def _publish(self, *messages: Outgoing) -> None:
         channel = self._channel
@@ -223,11 +239,15 @@ class Publisher:
             if refused:
                 if message.refusals:
                     logger.error("the broker refused a message for %s", message.key)
-                message.returned = True
+                message.returned = message.refused = True
             if message.returned or message.on_confirm is not None:
                 message.settle()
         if large or self._waiting:
             self._make_room(large)
+        if self._drains:
+            self._advance_drains(done)
+
+    def _advance_drains(self, done: list[Outgoing]) -> None:
         for drain in self._drains[:]:
             drain[0].difference_update(done)
             if not drain[0]:

@@ -23,6 +23,9 @@ CALL = "rml.call"
 PRESENCE = "rml.presence"
 """The topic exchange for presence."""
 
+#: The end of the name of each `waiting_exchange`.
+WAITING = ".@waiting"
+
 #: The endpoint of an actor's native role. It has no queues: its few requests go to the inbox.
 OWN_ENDPOINT = "actor"
 
@@ -88,6 +91,11 @@ def inbox_queue(actor: str) -> str:
 def name_exchange(actor: str) -> str:
     """Return the exchange in front of the process of an actor. On a cluster, it is the lock on its name."""
     return f"x.{actor}.@name"
+
+
+def waiting_exchange(actor: str) -> str:
+    """Return the exchange with the marks of those who wait for an actor's first events: see `roll_call`."""
+    return f"x.{owner_of(actor)}{WAITING}"
 
 
 def process_queue(actor: str, boot: str) -> str:
@@ -344,6 +352,18 @@ def declare_event(source: Address, name: str) -> ChannelSteps:
             partial(channel.exchange_declare, exchange, "fanout", durable=True),
             partial(channel.exchange_declare, where, "headers", durable=True),
             partial(channel.exchange_bind, where, exchange, ""),
+        )
+
+    return steps
+
+
+def declare_with_mark(queue: str, mark: Binding) -> ChannelSteps:
+    """Declare a `waiting_exchange`, and bind a queue to it. The broker deletes it with its last binding."""
+
+    def steps(channel: pika.channel.Channel) -> Steps:
+        yield together(
+            partial(channel.exchange_declare, mark.exchange, "headers", auto_delete=True),
+            partial(channel.queue_bind, queue, mark.exchange, mark.key, dict(mark.arguments)),
         )
 
     return steps

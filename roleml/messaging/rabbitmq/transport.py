@@ -22,10 +22,11 @@ from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.process import Process, join, leave
 from roleml.messaging.rabbitmq.redeliveries import Ledger
+from roleml.messaging.rabbitmq.roll_call import RollCalls
 from roleml.messaging.rabbitmq.topology import Endpoint
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Validator
-from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -52,6 +53,7 @@ class RabbitTransport(Transport):
         self._outbound: Outbound
         self._inbound: Inbound
         self._consumer: Consumer
+        self._roll_calls: RollCalls
 
     @property
     def has_broker(self) -> bool:
@@ -83,6 +85,8 @@ class RabbitTransport(Transport):
             name, self._validator, ledger, outbound, receiver, consuming, operations, process.chunks
         )
         self._consumer = Consumer(name, process, self._inbound, operations, stop)
+        is_provisioned = self._parsed.identity_of(name) is not None
+        self._roll_calls = RollCalls(name, process, stop, is_provisioned=is_provisioned)
         self._receiver, self._outbound = receiver, outbound
         self._started = True  # first: requests may arrive, and be answered, while the queues are made
         try:
@@ -121,8 +125,10 @@ class RabbitTransport(Transport):
 
     def bind(self, endpoint: str, services: Iterable[str], tasks: Iterable[str]) -> None:
         self._consumer.bind(endpoint, Endpoint(tuple(services), tuple(tasks)))
+        self._roll_calls.has_no_followers = False
 
     def open(self, endpoint: str) -> None:
+        self._roll_calls.has_no_followers = False
         self._consumer.open(endpoint)
 
     def forgive(self, tasks: Iterable[tuple[str, str]]) -> None:
@@ -155,6 +161,13 @@ class RabbitTransport(Transport):
 
     def unsubscribe(self, source: Address, channel: str) -> None:
         self._process.subscriptions.remove(self.name, source, channel, self.stop_deadline)
+
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:
+        if self._started:
+            self._roll_calls.mark(source, channel, stream)
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        return self.has_broker and self._roll_calls.is_awaited(roll_call)
 
     def watch(self, actor: str) -> None:
         if self._started:

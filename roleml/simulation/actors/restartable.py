@@ -79,6 +79,7 @@ class SimulatedProcess:
         self._feed = feed or Feed()
         self._lock = threading.Lock()  # held while the process starts or ends
         self._stopped = False
+        self._has_crashed = False
         self._running = True
         self._sent = Sent(0, 0)  # sent by earlier processes
         self._listener: Listener = lambda role, error: None
@@ -153,7 +154,7 @@ class SimulatedProcess:
     def start(self) -> None:
         """Start the actor, unless it has crashed already."""
         with self._lock:
-            if self._running:
+            if not self._has_crashed:  # otherwise, its restart starts it
                 self.actor.start()
 
     def begin(self) -> None:
@@ -202,6 +203,7 @@ class SimulatedProcess:
         self._last_report = self.actor.report()
         self._sent = self.sent
         self._running = False
+        self._has_crashed = True
         self._crashes_not_awaited += 1
         if self._transport is not None:
             self._transport.crash()

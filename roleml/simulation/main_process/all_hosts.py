@@ -7,6 +7,7 @@ import gc
 import logging
 import os
 import queue
+import random
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -20,6 +21,7 @@ from typing import Any, TypeVar
 
 from roleml.core.actor.actor import require_written
 from roleml.core.actor.reports import Report
+from roleml.core.builders.errors import ConfigError, Problem
 from roleml.core.context import RoleInstanceID
 from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.experiments.experiment import CONDUCTOR, Experiment
@@ -105,6 +107,9 @@ class Hosts:
         warn_of_unmatched(experiment.devices, self.names, conductor, experiment.notes.name_of)
         #: true if the actors get their roles from the Conductor, after their start
         self.bare = experiment.conductor_deploys()
+        if self.bare and experiment.start_within_s is not None:
+            text = "the Conductor's own deploy() decides when the roles start; remove this key"
+            raise ConfigError(Problem(("experiment", "start_within_s"), text, ConfigError))
         all_here = broker.startswith("embedded:") and experiment.workers + experiment.remote_workers == 1
         grouping = self._grouping = choose_groups(experiment, every, broker)
         if experiment.stack > 1 and not grouping.members:
@@ -190,8 +195,23 @@ class Hosts:
             require_written(text for each in self._stopped.values() for text in each.unwritten)
 
     def start(self) -> None:
-        """Start all actors in order. Successive actors in different workers start at the same time."""
-        for away, names in groupby(self._configs, self._in_workers.__contains__):
+        """Start all actors: in order, or with `start_within_s` at times that the seed draws."""
+        within_s = self._experiment.start_within_s
+        if within_s is None:
+            self._start_in_order(self._configs)
+            return
+        began_s = time.monotonic()
+        seed = self._experiment.seed
+        shares = {name: random.Random(f"{seed}/{name}/start").random() for name in self._configs}
+        for name in sorted(shares, key=shares.__getitem__):
+            start_s = shares[name] * within_s
+            time.sleep(max(0.0, began_s + start_s - time.monotonic()))
+            logger.info("%s starts after %.3g s", name, start_s)
+            self._start_in_order([name])
+
+    def _start_in_order(self, actors: Collection[str]) -> None:
+        """Start these actors. Successive actors in different workers start at the same time."""
+        for away, names in groupby(actors, self._in_workers.__contains__):
             hosted = set(names)
             if away:
                 for answer in [worker.ask("start", hosted) for worker in self._workers]:

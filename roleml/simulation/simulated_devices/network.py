@@ -12,7 +12,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.embedded import copy_for_delivery
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Filters, Stamps
-from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.outages import VisibleOutages
@@ -287,6 +287,12 @@ class SimulatedTransport(Transport):
 
     def unsubscribe(self, source: Address, channel: str) -> None:
         self._transport.unsubscribe(source, channel)
+
+    def follow(self, source: Address, channel: str, stream: int | None) -> None:
+        self._transport.follow(source, channel, stream)
+
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        return self._transport.is_awaited(roll_call)
 
     def watch(self, actor: str) -> None:
         self._transport.watch(actor)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from roleml.core.actor.members import Members
+from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
@@ -112,10 +113,10 @@ class MembersContract:
                 self.call(member, "publish", {"n": 1})
 
         gate, answers = Gate(), list[Any]()
-        ask, take = Members._is_in_service, Members._answered
+        ask, take = RoleStatusManager.is_in_service, Members._answered
 
-        def answer_late(members: Members, name: str) -> bool:
-            there = ask(members, name)
+        def answer_late(statuses: RoleStatusManager, name: str) -> bool:
+            there = ask(statuses, name)
             if not there:
                 gate.pass_through()
             return there
@@ -124,7 +125,7 @@ class MembersContract:
             take(members, asked, number, pending, *others)
             answers.append(pending.value())
 
-        monkeypatch.setattr(Members, "_is_in_service", answer_late)
+        monkeypatch.setattr(RoleStatusManager, "is_in_service", answer_late)
         monkeypatch.setattr(Members, "_answered", take_answer)
         caller, client = Caller(), actors.start("C")
         actors.start("A", {"caller": caller}, relationships={"client": ["C/client"]})

@@ -468,7 +468,7 @@ def test_a_successor_of_a_source_counts_from_the_beginning(actors: Actors) -> No
     assert reader.next() == (at("E/emitter"), 1)
 
 
-def test_a_listener_whose_actor_stops_is_forgotten_by_its_sources_without_a_word_to_each(
+def test_a_listener_whose_actor_stops_is_forgotten_by_its_sources_without_waiting_for_each(
     actors: Actors, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It told each source, and undid each subscription at the broker: most of its time to leave."""
@@ -482,7 +482,7 @@ def test_a_listener_whose_actor_stops_is_forgotten_by_its_sources_without_a_word
     monkeypatch.setattr(listener._mailbox, "tell", lambda *args: undone.append(args[2]))
     listener.stop()
     wait_until(lambda: not source.has_subscribers("emitter", "news"))
-    assert undone == []
+    assert undone == ["leave"]  # it has no answer, and changes no binding
 
 
 def test_a_member_removed_while_it_is_absent_is_not_listened_to_later(actors: Actors) -> None:

@@ -83,7 +83,7 @@ class GroupCalls:
         results: dict[RoleInstanceID, Any] = {}
         channel = to_standardized_name(channel_name)
         for member, pending in self._answers(name, Kind.SERVICE, channel, members, on_error, should_retry):
-            value, error = _outcome(pending)
+            value, error = self._outcome(pending)
             if error is not None and on_error is ErrorHandlingStrategy.IGNORE:
                 logger.warning("%s is left out of the results: %s", member.target, error)
                 continue
@@ -127,7 +127,7 @@ class GroupCalls:
         )
         for member, pending in called:
             if wait and pending.refused:
-                _, error = _outcome(pending)
+                _, error = self._outcome(pending)
                 if on_call_error is not ErrorHandlingStrategy.IGNORE and error is not None:
                     raise error
                 logger.warning("%s did not accept %s: %s", member.target, channel, error)
@@ -258,11 +258,16 @@ class GroupCalls:
         context = contextvars.copy_context()  # keeps the request linked to the handler that waits for it
         shared_clock().after(pause_s, lambda: context.run(again))
 
-    @staticmethod
-    def _worth_repeating(member: _Member, pending: Pending, should_retry: ShouldRetry | None) -> bool:
+    def _outcome(self, pending: Pending) -> tuple[Any, Exception | None]:
+        try:
+            return pending.value(), None
+        except Exception as e:  # noqa: BLE001  # translated, whatever it is
+            return None, self._calls.translate(e, RoleInstanceID(*pending.target))
+
+    def _worth_repeating(self, member: _Member, pending: Pending, should_retry: ShouldRetry | None) -> bool:
         if pending.kind is Kind.TASK and (pending.accepted or not (pending.refused or _is_away(pending))):
             return False
-        _, error = _outcome(pending)
+        _, error = self._outcome(pending)
         if error is None or isinstance(error, CallerError | ChannelNotFoundError):
             return False
         if _is_away(pending):
@@ -287,13 +292,6 @@ def _when_settled(pending: Pending, ready: queue.SimpleQueue[Any], member: _Memb
     """Put the pair into ``ready`` when the service is done, or when the task was accepted or refused."""
     if not pending.add_settled_callback(lambda: ready.put((member, pending))):
         ready.put((member, pending))
-
-
-def _outcome(pending: Pending) -> tuple[Any, Exception | None]:
-    try:
-        return pending.value(), None
-    except Exception as e:  # noqa: BLE001  # translated, whatever it is
-        return None, at_caller(e)
 
 
 def _result_callback(

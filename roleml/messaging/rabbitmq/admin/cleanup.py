@@ -99,6 +99,8 @@ def leftovers(api: ManagementAPI, vhost: str) -> dict[str, Leftovers]:
             if queue.get("type") == "quorum":
                 of_actor.replicated.add(queue["name"])
     for exchange in api.get("exchanges", vhost, columns=("name",)):
+        if exchange["name"].endswith(topology.WAITING):  # it ends with its last follower, or its user
+            continue
         if match := _OWNED.fullmatch(exchange["name"]):
             of_actor = found.setdefault(match["actor"], Leftovers(match["actor"]))
             of_actor.exchanges.append(exchange["name"])

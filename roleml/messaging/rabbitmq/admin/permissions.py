@@ -182,18 +182,20 @@ class Provision:
         )
 
     def _exchanges(self) -> dict[str, Any]:
+        types = dict.fromkeys((topology.CALL, topology.PRESENCE), "topic")
+        types |= dict.fromkeys(map(topology.waiting_exchange, self.passwords), "headers")
         return {
             "exchanges": [
                 {
                     "name": name,
                     "vhost": self.vhost,
-                    "type": "topic",
+                    "type": exchange_type,
                     "durable": True,
                     "auto_delete": False,
                     "internal": False,
                     "arguments": {},
                 }
-                for name in (topology.CALL, topology.PRESENCE)
+                for name, exchange_type in types.items()
             ]
         }
 
