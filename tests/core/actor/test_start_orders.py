@@ -66,6 +66,7 @@ def test_the_conductor_deploys_in_every_order(name, order, actors, tmp_path, cap
     managed = {"manager": ["conductor/conductor"]}
     file = APPLICATIONS[name].write(tmp_path, **as_run_configuration(name), deployment_order=order.split(","))
     conductor = Conductor()
+    conductor.takes_input = False
     actors.start("conductor", {"conductor": conductor}, relationships=managed)
     for each in order.split(","):
         actors.start(each, relationships=managed, install_role=install_role)
