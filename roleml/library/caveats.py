@@ -26,6 +26,7 @@ class CaveatKind(str, Enum):
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
     SITES_NOT_TESTED = "sites-not-tested"
     SMALL_TOTALS_HIDDEN = "small-totals-hidden"
+    R2_OF_ALL_PIXELS = "r2-of-all-pixels"
     NOT_CONVERGED = "not-converged"
     NOT_CONVERGED_UNSCALED = "not-converged-unscaled"
     FIT_APPROXIMATE = "fit-approximate"
@@ -44,6 +45,10 @@ HIDING_KINDS = (CaveatKind.SMALL_TOTALS_HIDDEN, CaveatKind.PARTIAL_SUMS_HIDDEN)
 HIDDEN_NUMBERS = ("f1", "precision", "recall", "auc")
 
 _TEXTS = {
+    CaveatKind.R2_OF_ALL_PIXELS: (
+        "the clients' r2, and a baseline that follows from it, compare the model with one mean of all "
+        "pixels, not with the mean image. A fixed background can make it far higher than scikit-learn's r2"
+    ),
     CaveatKind.NOT_CONVERGED: (
         "the weights have not converged, so they may differ from the fit on all rows; allow more 'rounds'. "
         "A run without that option goes on until they converge, for up to 500 rounds"

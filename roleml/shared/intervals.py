@@ -12,6 +12,8 @@ Interval = tuple[float, float]
 LEVEL = 0.95
 #: the suffixes of the names of an interval's ends, as in `test_loss.ci_low`
 ENDS = (".ci_low", ".ci_high")
+#: the entry beside an `r2` of images that does not compare each pixel with its own mean
+R2_REFERENCE = "r2_reference"
 #: the metrics whose values are between 0 and 1
 SHARES = ("accuracy", "f1", "precision", "recall", "auc")
 _NORMAL = statistics.NormalDist().inv_cdf((1 + LEVEL) / 2)

@@ -66,15 +66,15 @@ def baseline_of(data: Data, part: str, model: Any = None) -> Baseline | None:
 
 
 def _baseline_of_images(data: Data, part: str, one_hot_axis: int | None) -> Baseline | None:
-    """Score the same prediction for all pixels, from the counts of the targets."""
+    """Score the mean image, or the same label for all pixels, from the counts of the targets."""
     counts = data.targets.counts
     assert counts is not None
     if len(counts.shapes) > 1 or data.schema.task not in ("regression", "multilabel"):
         return None
-    trained, tested = (counts.channel_means(data.indices(name)).mean(axis=0) for name in ("train", part))
     if data.schema.task == "regression":
-        error = counts.mean_squared_error(data.indices(part), trained.mean())
-        return Baseline("the mean of the training part", {"rmse": error**0.5})
+        error = counts.error_of_mean_image(data.indices("train"), data.indices(part))
+        return Baseline("the mean of the training part (an estimate)", {"rmse": error})
+    trained, tested = (counts.channel_means(data.indices(name)).mean(axis=0) for name in ("train", part))
     if one_hot_axis is None:
         accuracy = float(np.where(trained > 0.5, tested, 1 - tested).mean())
         return Baseline("the most common value of each label", {"accuracy": accuracy})

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 import numpy as np
 
@@ -25,6 +26,8 @@ _FEWEST_PIXELS = 4096
 _MOST_VALUES = 64
 #: the number of entries that show whether a target has many different fractions
 _PROBED_ENTRIES = 1024
+#: the number of pixels from which the error of the mean image is estimated
+KEPT_PIXELS = 256
 
 
 def is_large_image(shape: Sequence[int]) -> bool:
@@ -50,7 +53,8 @@ class ItemCounts:
     counts: Array | None
     #: the mean of each channel; a target without channels has one
     means: Array
-    variance: float
+    #: some entries of an image, at positions that depend only on its size
+    pixels: Array
     #: True if the entries add up to 1 along the first axis, and along the last one
     sums_to_one: tuple[bool, bool]
 
@@ -63,19 +67,31 @@ class ItemCounts:
     def of(target: Array) -> ItemCounts:
         """Count the values of a target."""
         if not target.size:
-            return ItemCounts(target.shape, target.ravel(), np.zeros(0, int), np.zeros(1), 0, (False, False))
+            return ItemCounts(
+                target.shape, target.ravel(), np.zeros(0, int), np.zeros(1), np.zeros(0), (False, False)
+            )
         target = np.atleast_1d(target)
         values, counts = _count_values(target)
         channels = len(target) if target.ndim > 2 else 1
         with np.errstate(invalid="ignore"):
             means = target.reshape(channels, -1).mean(axis=1, dtype=float)
-            variance = float(target.var(dtype=float))
+        pixels = target.flat[_kept_positions(target.size)]
+        if pixels.dtype.kind in "iu":  # a mask or a text needs few bytes
+            pixels = pixels.astype(np.result_type(*map(np.min_scalar_type, (pixels.min(), pixels.max()))))
         rows = target.reshape(-1, target.shape[-1])
         are_shares = bool(values.min() >= 0 and values.max() < 2)
         sums_to_one = are_shares and are_distributions(target[None]), are_shares and are_distributions(rows)
         if counts is not None:
             counts = np.append(0, counts)
-        return ItemCounts(target.shape, np.append(rows[0, 0], values), counts, means, variance, sums_to_one)
+        return ItemCounts(target.shape, np.append(rows[0, 0], values), counts, means, pixels, sums_to_one)
+
+
+@lru_cache(8)
+def _kept_positions(size: int) -> Array:
+    """Return a random position in each of several equal stretches. A fixed step could hit only one column."""
+    count = min(size, KEPT_PIXELS)
+    edges = np.arange(count + 1) * size // count
+    return np.random.default_rng(0).integers(edges[:-1], edges[1:])
 
 
 def _count_values(target: Array) -> tuple[Array, Array | None]:
@@ -132,10 +148,10 @@ class TargetCounts:
         """Return a row for each of these items, with the mean of each channel."""
         return np.array([self._items[index].means for index in indices])
 
-    def mean_squared_error(self, indices: Array, prediction: float) -> float:
-        """Return the error of predicting one number for all entries of these items."""
-        items = (self._items[index] for index in indices)
-        return float(np.mean([item.variance + (item.means.mean() - prediction) ** 2 for item in items]))
+    def error_of_mean_image(self, trained: Array, tested: Array) -> float:
+        """Estimate the RMSE of predicting the mean image of the `trained` items for the `tested` ones."""
+        mean = sum(self._items[index].pixels.astype(float) for index in trained) / len(trained)
+        return math.sqrt(np.mean([np.square(self._items[index].pixels - mean).mean() for index in tested]))
 
     def are_distributions(self, indices: Array, *, along_last: bool) -> bool:
         """Tell whether the targets of these items are one-hot or soft, along their first or last axis."""

@@ -23,6 +23,7 @@ from roleml.library.models.bases import Testable
 from roleml.library.recorder.entries import untested_values
 from roleml.library.scoring.sums import client_terms, scores_from_terms
 from roleml.library.scoring.tally import check_scores, hide_scores_by_class
+from roleml.library.trainers.local_testing import is_simulated
 
 
 class ModelTester(TermClient):
@@ -67,8 +68,9 @@ class ModelTester(TermClient):
         """Test the model, and return this client's terms of the scores."""
         model = self.model()
         batches_of, groups = _samples_in(self.dataset(), model)
+        with_pixels = is_simulated(self) and not self._needs_secure_sum()
         with rng_state.seeded("test"):
-            terms = client_terms(model, batches_of, groups, self._scores)
+            terms = client_terms(model, batches_of, groups, self._scores, with_pixels=with_pixels)
         self.on_scores(scores_from_terms(terms, self._scores))
         return terms
 

@@ -25,6 +25,7 @@ from roleml.library.rounds.metrics import (
     checked_test,
     failed_loss,
     of_part,
+    plain_name,
     summary,
     worst_clients,
 )
@@ -34,7 +35,7 @@ from roleml.library.rounds.stopping import Goal, Progress, Tests
 from roleml.library.scoring.by_client import ScoresByClient
 from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.scoring.single_pass import ScoredTest
-from roleml.library.scoring.tally import Tally, check_scores
+from roleml.library.scoring.tally import PIXELS, Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
@@ -108,6 +109,8 @@ class Measuring:
                 tally = None
             if self.scores and size:
                 tallies.setdefault(part, Tally(self.scores)).add(tally)
+                if plain_name(goal.metric or "") != "r2":  # only a comparison by r2 needs this large table
+                    tally = {name: table for name, table in tally.items() if name != PIXELS}
             tests.setdefault(part, {})[str(answer.client)] = size, of_part(part, metrics), tally
             if answer.value.get("has_groups"):
                 clients_with_groups.append(answer.client)
@@ -122,7 +125,9 @@ class Measuring:
         if not clients_with_groups:  # else the interval would need the results of single groups
             found |= interval_of_accuracy(found, samples, f"{CLIENTS}test_accuracy")
         for part, tally in tallies.items():
-            found |= of_part(part, {CLIENTS + name: value for name, value in tally.scores().items()})
+            found |= of_part(
+                part, {CLIENTS + name: value for name, value in tally.explained_scores().items()}
+            )
         return found
 
     def of_sum(
@@ -156,7 +161,7 @@ class Measuring:
                 logger.warning("the test of %s is not in the sum: %s", client, reason)
             self._testers -= held.keys() - set(total.clients)
             tests[part] = dict.fromkeys(map(str, total.clients))
-            values = Tally(self.scores).add_terms(total.values).scores()
+            values = Tally(self.scores).add_terms(total.values).explained_scores()
             values = guarded_scores(values, part, total.clients, is_complete=self._testers >= set(everyone))
             for name, (mean, count) in means_of(total.values).items():
                 values = {name: mean, f"{name}.count": count, **values}

@@ -10,10 +10,10 @@ import numpy as np
 
 from roleml.library.data.baseline import rare_classes
 from roleml.library.data.loading import Batches
-from roleml.library.models.arrays import as_array
+from roleml.library.models.arrays import as_array, is_image_shape
 from roleml.library.models.observed import MetricSums, ObservedBatch
 from roleml.library.scoring.predictions import MISFITS, Predictions, values_by_sample
-from roleml.library.scoring.tally import Tally
+from roleml.library.scoring.tally import PIXELS, Tally
 from roleml.library.scoring.uncertainty import has_groups
 
 #: the relative difference of two means of the same values with 32 bits
@@ -43,7 +43,9 @@ class ScoresByClient:
         self._seen = 0
         self._fits = bool((self._owners >= 0).all())
         self._sums = [MetricSums() for _ in clients]
-        self._tallies = [Tally(scores) for _ in clients]
+        self._tallies = [Tally(scores, by_pixel=False) for _ in clients]
+        #: Only the total needs sums by pixel, which would be too large to keep for each client.
+        self._images = Tally(scores)
         self._per_class = None
         if "per_class" not in scores and len(data.schema.classes) <= _MOST_CLASSES and rare_classes(data):
             self._per_class = Tally(["per_class"])
@@ -68,6 +70,8 @@ class ScoresByClient:
         self._fits = len(labels) == size and not (size > 1 and labels.shape[1:2] == (size,) and self._is_raw)
         owners = self._owners[self._seen : self._seen + size]
         self._seen += size
+        if "r2" in self._scores and is_image_shape(labels.shape[1:]):
+            self._images.count_batch(self._model, batch.scores(), labels)
         for client in np.unique(owners) if self._fits else ():
             rows = np.flatnonzero(owners == client)
             if batch.sums_of_rows is not None:
@@ -108,13 +112,17 @@ class ScoresByClient:
             if not math.isclose(value, means.get(name, math.nan), rel_tol=_ROUNDING):
                 return None
         is_grouped = has_groups(self._batches)
+        tallies = [tally.to_message() for tally in self._tallies]
+        pixels = self._images.to_message(with_pixels=True).get(PIXELS)
+        if pixels is not None:
+            tallies[self._owners[0]][PIXELS] = pixels
         return [
             {
                 "part": "test",
                 "data_size": size,
                 "metrics": {name: mean for name, mean in sums.means().items() if name in metrics},
-                "tally": tally.to_message(),
+                "tally": tally,
                 "has_groups": is_grouped,
             }
-            for size, sums, tally in zip(sizes, self._sums, self._tallies, strict=True)
+            for size, sums, tally in zip(sizes, self._sums, tallies, strict=True)
         ]

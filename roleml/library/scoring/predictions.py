@@ -19,12 +19,14 @@ from roleml.library.models.arrays import are_distributions, as_array, is_image_s
 from roleml.library.models.bases import Scoring
 from roleml.library.models.observed import ObservedBatch
 from roleml.library.models.turns import on_device
-from roleml.library.scoring.tally import Array, Tally
+from roleml.library.scoring.tally import PIXEL_ROWS, Array, Tally
 
 logger = logging.getLogger("roleml.rounds")
 
 #: the limit for the predicted numbers that are kept in memory
 _MOST_NUMBERS = 20_000_000
+#: the number of folds for the interval of `r2` of images, each of which keeps sums by pixel
+_PIXEL_FOLDS = 8
 #: the errors of batches or outputs that are not plain arrays with a row for each sample
 MISFITS = (TypeError, ValueError, LookupError, AttributeError, RuntimeError)
 _NO_INTERVAL = "the loss has no confidence interval, as the batches are not plain (x, y): %s"
@@ -100,6 +102,7 @@ class ImagePredictions:
     """A few sums for each sample whose target has a value for each output, as that of a denoiser does.
 
     Its methods give what those of `RowPredictions` give, except for the AUC, whose counts are too many.
+    For `r2` of images of one shape, see `r2_without_each_fold`.
     """
 
     def __init__(self, model: Any, scores: Collection[str]) -> None:
@@ -108,6 +111,9 @@ class ImagePredictions:
         self._losses: list[Array] = []
         self._hits: list[Array] = []
         self._tallies: list[dict[str, Array]] = []
+        self.shapes: set[tuple[int, ...]] = set()
+        self._folds = [Tally(["r2"]) for _ in range(_PIXEL_FOLDS)] if "r2" in scores else []
+        self._random = np.random.default_rng(0)
 
     @property
     def samples(self) -> int:
@@ -115,15 +121,39 @@ class ImagePredictions:
 
     def add(self, scores: Array, labels: Array) -> None:
         """Keep the sums of each sample of a batch."""
+        self.shapes.add(labels.shape[1:])
+        if len(self.shapes) > 1 or _PIXEL_FOLDS * PIXEL_ROWS * labels[0].size > _MOST_NUMBERS:
+            self._folds = []
         for outputs, target in zip(scores, labels, strict=True):
+            if self._folds:
+                self._next_fold().count_batch(self._model, outputs[None], target[None])
             row = RowPredictions(outputs.reshape(1, -1), target.reshape(1, -1).astype(float))
             with np.errstate(all="ignore"):
                 self._losses.append(np.concatenate(list(row.candidate_losses())))
             self._hits.append(np.concatenate(list(row.candidate_hits())))
-            tally = Tally(self._names)
+            tally = Tally(self._names, by_pixel=False)
             if self._names:
                 tally.count_batch(self._model, outputs[None], target[None])
             self._tallies.append(tally.to_message())
+
+    def _next_fold(self) -> Tally:
+        """Return a random fold for the next sample, so that all folds grow evenly."""
+        position = self.samples % _PIXEL_FOLDS
+        if not position:
+            self._folds = [self._folds[index] for index in self._random.permutation(_PIXEL_FOLDS)]
+        return self._folds[position]
+
+    def r2_without_each_fold(self) -> list[float]:
+        """Return the values of `r2` for a jackknife, or none if the images are too large."""
+        folds = self._folds[: self.samples]
+        values = []
+        for left_out in folds:
+            rest = Tally(["r2"])
+            for fold in folds:
+                if fold is not left_out:
+                    rest.add_own(fold.to_message(with_pixels=True))
+            values.append(rest.scores()["r2"])
+        return values
 
     def tally(self, names: Collection[str], rows: Array | slice) -> dict[str, Any]:
         total = Tally(names)

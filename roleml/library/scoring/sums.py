@@ -27,7 +27,7 @@ from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
 from roleml.library.scoring.uncertainty import spreads_of
 from roleml.library.secure.vector import LARGEST_FLOAT
-from roleml.shared.intervals import SHARES
+from roleml.shared.intervals import R2_REFERENCE, SHARES
 
 logger = logging.getLogger("roleml.testing")
 
@@ -42,7 +42,12 @@ _LEAST_SINGLE_UNITS = 20
 
 
 def client_terms(
-    model: Any, batches_of: Callable[[Array], Any], groups: Array, scores: Collection[str]
+    model: Any,
+    batches_of: Callable[[Array], Any],
+    groups: Array,
+    scores: Collection[str],
+    *,
+    with_pixels: bool = False,
 ) -> dict[str, Array]:
     """Test a model on one client's samples, and return the client's terms of the sum.
 
@@ -50,6 +55,7 @@ def client_terms(
         batches_of: returns the batches of the samples at some positions.
         groups: the key of each sample's group, such as its patient, or `NO_GROUP` for an independent sample.
         scores: the further scores to count, such as "f1".
+        with_pixels: add the sums by pixel of target images: see `Tally`.
     """
     count = len(groups)
     positions = np.arange(count)
@@ -64,7 +70,7 @@ def client_terms(
             terms[_MEAN + name] = np.array([count * value, count], float)
         else:  # a sum cannot carry NaN, so the missing samples stand for it
             terms[_MEAN + name] = np.zeros(2)
-    terms |= test.tally.to_terms()
+    terms |= test.tally.to_terms(with_pixels=with_pixels)
 
     is_regression = not set(scores).isdisjoint(OF_NUMBERS)
     names = list(metrics)
@@ -139,8 +145,9 @@ def scores_from_terms(total: Mapping[str, Array], scores: Collection[str]) -> di
     for key in sorted(key for key in total if key.startswith(_MEAN)):
         weighted, counted = total[key].tolist()
         metrics[key.removeprefix(_MEAN)] = weighted / samples if counted == samples else math.nan
-    tallied = Tally(scores).add_terms(total).scores()
+    tallied = Tally(scores).add_terms(total).explained_scores()
     metrics |= tallied
+    tallied.pop(R2_REFERENCE, None)
 
     evidence = Evidence(samples, units)
     for key, terms in total.items():

@@ -20,6 +20,7 @@ from roleml.library.models.arrays import as_array, is_image_shape, one_hot_axis_
 from roleml.library.models.bases import Scoring
 from roleml.library.models.turns import on_device
 from roleml.shared.errors import option_error
+from roleml.shared.intervals import R2_REFERENCE
 from roleml.shared.suggestions import did_you_mean
 
 Array = npt.NDArray[Any]
@@ -47,6 +48,9 @@ _IMAGES = 5
 _BLOCK = 2**17
 #: the share of a sum of squares that may be an error of rounding
 _ROUNDING = 1e-14
+#: the table of images of one shape, with the sums of error², y and y² of each pixel
+PIXELS = "pixels"
+PIXEL_ROWS = 3
 
 
 def check_scores(names: Collection[str]) -> None:
@@ -82,16 +86,20 @@ class Tally:
     With two classes, `f1`, `precision`, `recall` and `auc` are those of the second. With more classes, or
     several labels, they are means over the classes that occur (macro). `mae`, `rmse` and `r2` are means over
     the columns of the target. All values of images, or of targets of several sizes, form one column.
+    Only `r2` of images of one shape is the mean over their pixels, as in scikit-learn. That needs sums by
+    pixel, which show the mean image. So messages and terms have them only on request.
 
     At a hub, the sites' rule `min_count` hides all these scores if the clients have too few rows of a class.
     """
 
-    def __init__(self, names: Collection[str]) -> None:
+    def __init__(self, names: Collection[str], *, by_pixel: bool = True) -> None:
         check_scores(names)
         self._names = names
         self._tables: dict[str, dict[tuple[int, ...], float]] = defaultdict(partial(defaultdict, float))
         #: the table "sums", with a column for each target
         self.__sums: Array = np.zeros((_IMAGES + 1, 0))
+        self.__counts_pixels = by_pixel and "r2" in names
+        self.__pixels: Array | None = None
         self.__is_of_clients = False
 
     def count(self, model: Any, data: Iterable[Any]) -> Tally:
@@ -111,13 +119,15 @@ class Tally:
             self._count_classification(model, scores, as_array(y))
         return self
 
-    def to_message(self) -> dict[str, Array]:
+    def to_message(self, *, with_pixels: bool = False) -> dict[str, Array]:
         """Return the counts that a client sends."""
         filled = {name: self._tables[name] for name in _KEYS if self._tables[name]}
         message = {name: np.array([(*key, count) for key, count in filled[name].items()]) for name in filled}
         if self.__sums.size:
             sums = self.__sums if self.__sums[_IMAGES].any() else self.__sums[:_IMAGES]
             message["sums"] = np.column_stack([*np.indices(sums.shape).reshape(2, -1), sums.ravel()])
+        if with_pixels and self.__pixels is not None:
+            message[PIXELS] = self.__pixels
         return message
 
     def add(self, message: Any) -> None:
@@ -130,6 +140,9 @@ class Tally:
     def add_own(self, message: Mapping[str, Array]) -> None:
         """Add the counts of another tally of the same owner, which need no check and are never hidden."""
         for name, rows in message.items():
+            if name == PIXELS:
+                self._add_pixels(rows)
+                continue
             if name == "sums":
                 kinds, columns = rows[:, :2].astype(int).T
                 sums = np.zeros((_IMAGES + 1, columns.max(initial=-1) + 1))
@@ -139,7 +152,7 @@ class Tally:
             for *key, count in rows.tolist():
                 self._tables[name][tuple(map(int, key))] += count
 
-    def to_terms(self) -> dict[str, Array]:
+    def to_terms(self, *, with_pixels: bool = False) -> dict[str, Array]:
         """Return the counts for a secure sum, in arrays whose shapes depend only on the model."""
         size = max((size for (size,) in self._tables["classes"]), default=0)
         shapes = {"pairs": (size, size), "hits": (size, 2, 2), "ranks": (size, 2, 2 * _BINS)}
@@ -151,6 +164,8 @@ class Tally:
             table: Array = np.zeros(shapes.get(name, keys.max(axis=1) + 1), float if name == "sums" else int)
             np.add.at(table, tuple(keys), rows[:, -1].astype(table.dtype))
             terms[f"tally.{name}"] = table
+        if with_pixels and self.__pixels is not None:  # a plain sum has only the terms of all clients
+            terms[f"tally.{PIXELS}{self.__pixels.shape}"] = self.__pixels
         return terms
 
     def add_terms(self, total: Mapping[str, Array]) -> Tally:
@@ -158,6 +173,9 @@ class Tally:
         tables = {name: total[f"tally.{name}"] for name in _KEYS if f"tally.{name}" in total}
         for name, table in tables.items():
             self.add({name: np.column_stack([np.argwhere(table), table[table != 0]]).astype(float)})
+        for name, table in total.items():
+            if name.startswith(f"tally.{PIXELS}"):
+                self.add({PIXELS: table})
         return self
 
     def scores(self) -> dict[str, Any]:
@@ -167,6 +185,13 @@ class Tally:
         else:
             found = self._regression_scores()
         return {name: found[name] for name in self._names if name in found}
+
+    def explained_scores(self) -> dict[str, Any]:
+        """Return the `scores`, with an entry for a caveat if `r2` of images lacks the sums by pixel."""
+        scores = self.scores()
+        if "r2" in scores and self.__sums[_IMAGES].any() and self._complete_pixels() is None:
+            scores[R2_REFERENCE] = "the mean of all pixels"
+        return scores
 
     def _count_regression(self, predicted: Array, y: Array) -> None:
         """Add a batch's errors and targets to the sums from which MAE, RMSE and R2 follow."""
@@ -180,6 +205,25 @@ class Tally:
         for start in range(0, y.size, _BLOCK):
             self._add_sums(_error_sums(outputs[start : start + _BLOCK], targets[start : start + _BLOCK]))
         self.__sums[_IMAGES, :1] += len(y)
+        if self.__counts_pixels:
+            for output, target in zip(predicted.reshape(y.shape), y, strict=True):
+                image = target.astype(float)
+                self._add_pixels(np.stack([(output - image) ** 2, image, image**2]))
+
+    def _add_pixels(self, pixels: Array) -> None:
+        """Add to the table of pixels. Images of another shape than the first leave it incomplete."""
+        if self.__pixels is None:
+            self.__pixels = pixels.copy()
+        elif self.__pixels.shape == pixels.shape:
+            self.__pixels += pixels
+
+    def _complete_pixels(self) -> Array | None:
+        """Return the table of pixels if it has all counted values."""
+        pixels = self.__pixels
+        count, _, squared, _, y2, images = self.__sums.sum(axis=1)
+        if pixels is None or images * pixels[0].size != count:
+            return None
+        return pixels if math.isclose(pixels[0].sum() + pixels[2].sum(), squared + y2) else None
 
     def _add_sums(self, sums: Array) -> None:
         """Add to the table "sums", and widen it if necessary."""
@@ -256,10 +300,13 @@ class Tally:
         if sums[_IMAGES].any() or (sums[0] != sums[0, 0]).any():
             sums = sums.sum(axis=1, keepdims=True)
         count, absolute, squared, y, y2 = sums[:_IMAGES]
-        spread = y2 - y**2 / count
-        varies = spread > _ROUNDING * y2
-        # as in scikit-learn, a constant target has 1 if it is met exactly, and else 0
-        r2 = np.where(varies, 1 - squared / np.where(varies, spread, 1), squared == 0)
+        pixels = self._complete_pixels()
+        if pixels is None:
+            r2 = _r2(count, squared, y, y2, rounding=_ROUNDING)
+        else:  # each image adds an error of rounding, which must not make a constant background vary
+            images = sums[_IMAGES]
+            rounding = _ROUNDING + images.item() * np.finfo(float).eps
+            r2 = _r2(images, *pixels, rounding=rounding).mean().reshape(1)
         each = absolute / count, np.sqrt(squared / count), r2
         return dict(zip(OF_NUMBERS, np.mean(each, axis=1).tolist(), strict=True))
 
@@ -325,6 +372,14 @@ class Tally:
         return areas
 
 
+def _r2(count: Array, squared: Array, y: Array, y2: Array, *, rounding: float) -> Array:
+    """Return the R2 of each target from its sums. A spread below the share `rounding` of `y2` is none."""
+    spread = y2 - y**2 / count
+    varies = spread > rounding * y2
+    # as in scikit-learn, a constant target has 1 if it is met exactly, and else 0
+    return np.where(varies, 1 - squared / np.where(varies, spread, 1), squared == 0)
+
+
 def _error_sums(predicted: Array, y: Array) -> Array:
     """Return the table "sums" for predictions and targets with a row for each sample."""
     y = y.astype(float)
@@ -335,6 +390,9 @@ def _error_sums(predicted: Array, y: Array) -> Array:
 def _is_valid_table(item: tuple[Any, Any]) -> bool:
     """Return True if a pair of a name and an array, from a client's tally, has well-formed counts."""
     name, rows = item
+    if name == PIXELS:
+        is_table = isinstance(rows, np.ndarray) and rows.dtype == np.float64 and rows.ndim > 1
+        return is_table and len(rows) == PIXEL_ROWS and bool(np.isfinite(rows).all())
     if name not in _KEYS or not isinstance(rows, np.ndarray) or rows.shape[1:] != (_KEYS[name] + 1,):
         return False
     if rows.dtype != np.float64 or not np.isfinite(rows).all():

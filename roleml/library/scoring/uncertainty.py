@@ -18,7 +18,13 @@ from roleml.library.scoring.intervals import (
     effective_size,
     spread_terms,
 )
-from roleml.library.scoring.predictions import Predictions, RowPredictions, predictions_of, values_by_sample
+from roleml.library.scoring.predictions import (
+    ImagePredictions,
+    Predictions,
+    RowPredictions,
+    predictions_of,
+    values_by_sample,
+)
 from roleml.library.scoring.tally import OF_NUMBERS, Array
 from roleml.shared.intervals import ENDS, SHARES, of_share
 
@@ -153,7 +159,11 @@ def _evidence_in(
             elif counts := predictions.tally(["confusion"], slice(None)):
                 evidence.add_confusion(counts["confusion"])
         others = [name for name in scores if name not in (*evidence.errors, "rmse")]
-        if others:
+        if others == ["r2"] and isinstance(predictions, ImagePredictions) and len(predictions.shapes) == 1:
+            rests = predictions.r2_without_each_fold()
+            if len(rests) > 2 and evidence.units == evidence.samples:  # these folds would divide groups
+                evidence.errors["r2"] = _jackknife_error(rests)
+        elif others:
             evidence.errors |= _jackknife_errors(others, predictions, groups)
     return evidence
 
@@ -164,8 +174,13 @@ def _jackknife_errors(names: list[str], predictions: Predictions, groups: Array)
     folds = min(_FOLDS, group_count)
     fold = (np.random.default_rng(0).permutation(group_count) % folds)[groups]
     rests = [predictions.tally(names, fold != each) for each in range(folds)]
-    variances = {name: (folds - 1) * np.var([rest.get(name, math.nan) for rest in rests]) for name in names}
-    return {name: StandardError(math.sqrt(variance), folds - 1) for name, variance in variances.items()}
+    return {name: _jackknife_error([rest.get(name, math.nan) for rest in rests]) for name in names}
+
+
+def _jackknife_error(rests: list[float]) -> StandardError:
+    """Return the standard error of a score from its values without each fold."""
+    freedom = len(rests) - 1
+    return StandardError(math.sqrt(freedom * np.var(rests)), freedom)
 
 
 def _class_sizes_with_groups(predictions: RowPredictions, groups: Array) -> dict[str, float]:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
+from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
@@ -17,6 +18,11 @@ from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
 from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.local_training import ParamLoader
+
+
+def is_simulated(role: Role) -> bool:
+    """Return True if a role's answers cannot leave its simulation. A client in a group has no own actor."""
+    return not isinstance(role.base, BaseActor) or not mailbox_of(role.base).transport.connects_processes
 
 
 class LocalTester:
@@ -93,7 +99,7 @@ class LocalTester:
                 return answer, None
             metrics, samples, tally = self.test(data, scores)
             if scores:
-                answer["tally"] = tally.to_message()
+                answer["tally"] = tally.to_message(with_pixels=is_simulated(self._role))
             if part == "test" and has_groups(data()):
                 answer["has_groups"] = True
         if samples:

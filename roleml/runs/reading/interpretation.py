@@ -20,6 +20,7 @@ from roleml.runs.reading.result import Cost, Privacy, RunResult, Site
 from roleml.runs.reading.scores import Scores
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.shared.collections.nested import mapping_at, value_at
+from roleml.shared.intervals import R2_REFERENCE
 
 #: A loss that has fallen by less than this share is as good as unchanged.
 _LEAST_FALL = 0.001
@@ -136,6 +137,8 @@ class Interpretation:
     def _caveats(self, scores: Scores, classes: Sequence[str], untested: Sequence[str]) -> list[Caveat]:
         """Return the stored caveats, and those that the scores show. `untested` are actors of clients."""
         caveats = [*self.notes.caveats, *self.digest.caveats]
+        if any(name.endswith(R2_REFERENCE) for name in mapping_at(self.run.result)):
+            caveats.append(Caveat(CaveatKind.R2_OF_ALL_PIXELS))
         headline = scores.headline
         absent = tuple(classes[index] for index in headline.classes_without_samples() if index < len(classes))
         if absent:
