@@ -441,7 +441,7 @@ def is_there(dotted: str) -> bool:
 
 
 OF_SCIKIT_LEARN = {
-    *("LinearRegression", "LogisticRegression"),
+    *("LinearRegression", "LogisticRegression", "ElasticNet", "PoissonRegressor", "HuberRegressor"),
     *"Binarizer FunctionTransformer MinMaxScaler Normalizer PCA PolynomialFeatures RBFSampler".split(),
     *("ColumnTransformer", "OneHotEncoder", "SimpleImputer", "StandardScaler"),
 }

@@ -26,7 +26,53 @@ class Accepted:
 
 
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = []
+ACCEPTED: list[Accepted] = [
+    Accepted(
+        runs=["model/logistic", "resumed/logistic"],
+        values=["model.npz/*", "rounds/*/val_loss", "result/*loss*", "result/round"],
+        test="tests/federated/test_solver.py::test_a_solver_runs_the_given_rounds_and_returns_the_last",
+    ),
+    Accepted(
+        runs=["model/logistic", "resumed/logistic", "model/pipeline"],
+        values=["roles", "roles/*/consensus/corrects", "caveats/not-converged"],
+        test="tests/federated/test_solver.py::test_a_solver_runs_the_given_rounds_and_returns_the_last",
+    ),
+    Accepted(
+        runs=["submission/logistic"],
+        values=["roles", "roles/*/consensus/corrects", "roles/server/coordinator/options/metric"],
+        test="tests/federated/test_solver.py::test_a_solver_runs_the_given_rounds_and_returns_the_last",
+    ),
+    Accepted(
+        runs=[
+            "architecture/async/torch",
+            "hosting/shared-models",
+            "hosting/stack",
+            "hosting/stack-fedprox",
+            "algorithm/ditto",
+            "rounds/schedule",
+            "rounds/validate-every",
+            "rounds/accumulate",
+            "privacy/records",
+            "privacy/records-in-steps",
+            "model/adam",
+            "model/frozen",
+            "model/built",
+            "model/lightning-as-torch",
+            "model/keras",
+            "data/images",
+            "data/augmented-images",
+            "data/table-by-time",
+            "resumed/adam",
+            "stream/divided",
+            "loader-workers/tensors",
+            "loader-workers/augmented",
+            "loader-workers/persistent",
+            "test-loader/classes",
+        ],
+        values=["caveats/first-round-chosen"],
+        test="tests/federated/test_solver.py::test_a_first_round_that_wins_while_the_loss_falls_gets_a_caveat",
+    ),
+]
 
 
 def report_unaccepted(

@@ -41,7 +41,7 @@ class TrainKeywords(TypedDict, total=False):
     start_from: FilePath | None
     """the folder of an earlier run, whose model is trained further."""
     rounds: Integer | None
-    """the number of rounds; for trees, 100 by default (default: 10)."""
+    """the number of rounds; by default, trees get 100, and linear models up to 500 (default: 10)."""
     per_round: Integer | Number | None
     """the number of clients in a round, or a share such as 0.1; by default all."""
     enough: Integer | Number | None

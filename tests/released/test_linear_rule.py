@@ -1,4 +1,4 @@
-"""A logistic regression that a released version has begun continues with the mean of complete fits."""
+"""A linear model that a released version has begun continues by the rules of that version."""
 
 from __future__ import annotations
 
@@ -40,3 +40,34 @@ def test_a_logistic_regression_continues_to_the_weights_of_the_version_that_bega
     shutil.rmtree(tmp_path / "saved")
     weights(version, "1")
     assert weights(None, "2", "3") == whole
+
+
+BEFORE_THE_SOLVER = """
+import sys
+
+import numpy as np
+from sklearn.linear_model import Lasso, LogisticRegression
+
+from roleml import federated
+
+x = np.random.default_rng(0).normal(size=(150, 3))
+results = []
+for model, y in ((LogisticRegression(), x.argmax(axis=1)), (Lasso(0.1), x.max(axis=1))):
+    options = {"clients": 2, "resume": True, "quiet": True}
+    name = type(model).__name__
+    if sys.argv[1] == "whole":
+        federated.train(model, (x, y), rounds=2, checkpoint=f"begun-{name}", **options)
+    run = federated.train(model, (x, y), checkpoint=f"{sys.argv[1]}-{name}", **options)
+    results.append((run.result["round"], run.model.coef_.tolist()))
+print("results:", results)
+"""
+
+
+def test_a_run_that_began_without_the_solver_keeps_its_rounds_and_its_choice(package_of, tmp_path):
+    (tmp_path / "study.py").write_text(BEFORE_THE_SOLVER)
+    results = []
+    for version, checkpoint in (("2fab5f2", "whole"), (None, "begun")):
+        code, output = run_program(tmp_path, "study", checkpoint, PYTHONPATH=package_of(version))
+        assert code == 0, output
+        results.append(output.partition("results:")[2].splitlines()[0])
+    assert results[0] == results[1]
