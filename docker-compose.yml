@@ -22,6 +22,7 @@ x-actor: &actor
   read_only: true
   tmpfs:
     - /tmp
+  shm_size: 2gb  # for the batches of a loader's workers; only the part in use takes memory
   logging: &logs
     driver: local  # unlike the default, it limits the size of logs
   cap_drop: [ALL]

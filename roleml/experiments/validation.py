@@ -18,6 +18,7 @@ from roleml.core.logs import warn_once
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.options import form_of
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced
 
@@ -135,7 +136,12 @@ def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes
 
     if data is None:
         return notes
-    lines = [*baseline_of_data(data, "test", model), *(("note", leak) for leak in data.leaks)]
+    lines = [
+        *baseline_of_data(data, "test", model),
+        *(("note", note) for note in (*data.leaks, *data.batch_notes)),
+    ]
+    if data.tests_first_items:
+        notes = notes.with_caveats([Caveat(CaveatKind.FIRST_ITEMS_TESTED)])
     return replace(notes, classes=data.schema.classes).with_lines(lines)
 
 

@@ -373,7 +373,9 @@ def test_streams_train_like_datasets_in_the_same_order(options):
     sizes = (320, 320) if "local_steps" in options else (321, 50)
     streams = [Stream(lambda size=size: range(size)) for size in sizes]
     datasets = [Made(size, numbered) for size in sizes]
-    assert weights(streams, test=0, **options) == weights(datasets, test=0, shuffle=False, **options)
+    assert weights(streams, test=0, shuffle=False, **options) == weights(
+        datasets, test=0, shuffle=False, **options
+    )
 
 
 def test_an_endless_stream_goes_on_after_a_resume():
@@ -388,7 +390,7 @@ def test_an_endless_stream_goes_on_after_a_resume():
     [lambda: range(300), lambda: itertools.cycle(range(300)), lambda: random.sample(range(300), 300)],
 )
 def test_a_stream_is_trained_on_except_for_its_held_out_items(numbers):
-    data = read([Stream(numbers)], validation=0)
+    data = read([Stream(numbers)], validation=0, in_steps=True)
     trained = set(numbers_in(data.batches("train", 0).next_batches(30)))
     tested = set(numbers_in(data.batches("test", 0)))
     assert len(tested) > 40
@@ -398,7 +400,9 @@ def test_a_stream_is_trained_on_except_for_its_held_out_items(numbers):
 def shuffled_stream_batches(seed=0, client=0):
     """Return the batches of a stream that shuffles itself, with five batches in a pass."""
     streams = [Stream(lambda: random.sample(range(40), 40)) for _ in range(2)]
-    return read(streams, test=0, validation=0, batch_size=8, seed=seed).batches("train", client)
+    return read(streams, test=0, validation=0, batch_size=8, seed=seed, shuffle=False).batches(
+        "train", client
+    )
 
 
 @pytest.mark.parametrize("one_pass", [iter, lambda batches: batches.next_batches(5)], ids=["epochs", "steps"])
@@ -439,12 +443,12 @@ class Sized(Stream):
 
 
 def test_the_scan_of_a_stream_finds_a_class_with_one_item():
-    assert read([Sized(lambda: [0] * 5000 + [1])]).schema.classes == ["0", "1"]
+    assert read([Sized(lambda: [0] * 5000 + [1])], in_steps=True).schema.classes == ["0", "1"]
 
 
 @pytest.mark.parametrize("kind", [Stream, Sized])
 def test_a_sorted_stream_has_all_classes_in_each_part(kind):
-    data = read([kind(lambda: [*range(0, 600, 2), *range(1, 600, 2)])], validation=0)
+    data = read([kind(lambda: [*range(0, 600, 2), *range(1, 600, 2)])], validation=0, in_steps=True)
     trained, tested = (numbers_in(data.batches(part, 0)) for part in ("train", "test"))
     assert sorted(trained + tested) == list(range(600))
     assert {number % 2 for number in tested} == {0, 1}
@@ -459,7 +463,7 @@ def test_streams_of_hugging_face_are_streamed():
 
     rows = [{"x": x.tolist(), "label": y} for x, y in map(numbered, range(300))]
     stream = datasets.Dataset.from_list(rows).to_iterable_dataset()
-    data = read([stream, stream.take(40)], test=stream.take(7), validation=0)
+    data = read([stream, stream.take(40)], test=stream.take(7), validation=0, shuffle=False)
     assert numbers_in(data.batches("train", 0)) == list(range(300))
     assert numbers_in(data.batches("test")) == list(range(7))
 
@@ -484,10 +488,12 @@ def test_streams_are_refused_where_a_rule_cannot_hold(tmp_path, monkeypatch):
         read(streams, alpha=1, clients=2)
     (tmp_path / "floors.json").write_text('{"active": true, "min_count": 5, "least_rows": 5}')
     monkeypatch.setenv(FLOORS, str(tmp_path / "floors.json"))
+    monkeypatch.setattr("roleml.library.data.stored_items.MOST_ITEMS", 1000)
     with pytest.raises(ValueError, match="'min_count' cannot count"):
         read(streams)
-    counted = read([Sized(lambda: [*range(0, 600, 2), 1])], validation=0, test=0)
-    assert sorted(numbers_in(counted.batches("train", 0))) == list(range(0, 600, 2))
+    for kind in (Sized, Stream):
+        counted = read([kind(lambda: [*range(0, 600, 2), 1])], validation=0, test=0)
+        assert sorted(numbers_in(counted.batches("train", 0))) == list(range(0, 600, 2))
 
 
 @pytest.mark.parametrize("options", [{}, {"loader_workers": 1}, {"epsilon": 1, "of": "records"}])

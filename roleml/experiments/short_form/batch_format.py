@@ -12,6 +12,7 @@ from enum import IntEnum
 from typing import Any
 
 from roleml.experiments.short_form.batch_fields import with_loader_options, with_raw_batch_options
+from roleml.experiments.short_form.held_out_batches import with_held_out_batch_sizes
 from roleml.experiments.short_form.label_options import loss_needs_signed_labels, with_label_options
 from roleml.experiments.short_form.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.plan import Plan
@@ -44,6 +45,11 @@ def adapt_data_to_model(plan: Plan) -> Plan:
 
     This reads the data, and may run the model on a few samples. Options that the user has set are kept.
     """
+    return with_held_out_batch_sizes(_with_batch_format(plan))
+
+
+def _with_batch_format(plan: Plan) -> Plan:
+    """Return `plan` with the options that decide on the labels and fields of a batch."""
     options = plan.options
     if options.model is None or options.data is None or isinstance(with_objects(options.data), Data):
         return plan

@@ -18,7 +18,8 @@ from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.experiments.short_form.start_from import EarlierModel
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.data import Data, read
-from roleml.library.data.options import DIVISION
+from roleml.library.data.options import DIVISION, IN_STEPS, REBATCHED_PARTS
+from roleml.library.data.reader_choice import may_have_streams
 from roleml.library.data.schema import Schema
 from roleml.library.frameworks.specimens import Specimens
 from roleml.library.frameworks.table import ModelChoice
@@ -171,7 +172,11 @@ class Plan(PlanOptions):
         if isinstance(source, Data):  # the result of `read`
             if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
+            if REBATCHED_PARTS in self.assumed:
+                options[REBATCHED_PARTS] = self.assumed[REBATCHED_PARTS]
             return {**options, "seed": source.options.seed}
+        if self.options.local_steps and may_have_streams(source, self.options.reader):
+            options[IN_STEPS] = True
         if "clients" not in options and isinstance(self.options.sizes, list):
             options["clients"] = len(self.options.sizes)
         undivided = {key: value for key, value in options.items() if key not in DIVISION[1:]}

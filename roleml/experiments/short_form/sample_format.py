@@ -14,7 +14,7 @@ from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.models import framework_for, rehearsed_model, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import not_warning
-from roleml.library.data.options import DIVISION, OF_FILES
+from roleml.library.data.options import DIVISION, IN_STEPS, OF_FILES, REBATCHED_PARTS
 from roleml.library.frameworks.stored_code import is_plain_name
 from roleml.library.frameworks.table import framework_of
 from roleml.shared.usage import CommandError
@@ -22,7 +22,10 @@ from roleml.shared.usage import CommandError
 #: the arguments for the wrapper of a torch module that depend on the data
 _FOUND_BY_TRIAL = ("arguments", "dtype", "trial", "copies", "changing", "scale")
 #: the data options that RoleML may choose for a reader's samples
-_GUESSED_OPTIONS = "raw columns target task ignore_index batch_size drop_last size normalize".split()
+_GUESSED_OPTIONS = [
+    *"raw columns target task ignore_index batch_size drop_last size normalize".split(),
+    REBATCHED_PARTS,
+]
 
 
 @dataclass(frozen=True)
@@ -43,7 +46,7 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
     data = plan.data
     assert data is not None
-    not_guessed = {*plan.given, *DIVISION, "source", "schema"}
+    not_guessed = {*plan.given, *DIVISION, "source", "schema", IN_STEPS}
     options = {name: value for name, value in plan.reading.items() if name not in not_guessed}
     if plan.is_raw:  # a site must not guess again, since its items may happen to have equal shapes
         layout = data.source.datasets.layout

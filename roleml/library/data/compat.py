@@ -9,6 +9,8 @@ That version stored no decisions. This module finds them again where later versi
 That version and a1609ed9 also divided samples by labels that do not tell them apart, which is refused today.
 Up to 8cd27e4, a client's file stayed a client if `test` or `validation` named it too.
 That version also ignored a loader's workers, kept all targets, and read each stream once, to its end.
+A run of 2fab5f2 `restarts_each_pass`: it stores no training stream whole, keeps no workers, and does not seed
+a dataset's own generators.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.data.data import Data, read_configured
-from roleml.library.data.decisions import LOADS_AS_RELEASED, decisions_as_text
+from roleml.library.data.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS, decisions_as_text
 from roleml.library.data.divisions import error_of_division
 from roleml.library.data.held_out_clients import held_out_paths
 from roleml.library.data.options import STORED_DECISIONS
@@ -127,11 +129,13 @@ def decisions_of_held_out_files(reading: Mapping[str, Any], checksum: str | None
 
 
 def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Return `loads_as_released` for a run that began with another way to load its datasets, or `{}`.
+    """Return the decision for a run that began with another way to load its datasets, or `{}`.
 
     `stored` are the run's decisions about its data, or None if its release stored none.
     """
-    if LOADS_AS_RELEASED in (stored or {}) or reading.get("loader_workers"):
+    if stored is not None and LOADS_AS_RELEASED in stored:
+        return {} if RESTARTS_EACH_PASS in stored else {RESTARTS_EACH_PASS: True}
+    if reading.get("loader_workers"):
         return {}
     with suppress(ValueError):  # the caller reads the data again, and reports it
         if LOADS_AS_RELEASED in read_configured(reading).decisions:

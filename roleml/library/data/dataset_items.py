@@ -220,12 +220,12 @@ def next_draws() -> tuple[float, ...]:
 class Items:
     """The items of a dataset, or those that a loader selects from its dataset, each index once."""
 
-    def __init__(self, data: Any, workers: int | None = None) -> None:
+    def __init__(self, data: Any, workers: int | None = None, *, restarts_each_pass: bool = False) -> None:
         """Wrap a dataset or a DataLoader. `workers` replaces the loader's `num_workers`."""
         self.is_loader = hasattr(data, "batch_sampler")
         self.loader = data if self.is_loader else None
         self.dataset = data.dataset if self.is_loader else data
-        self.workers = Workers.of(self.dataset, self.loader, workers)
+        self.workers = Workers.of(self.dataset, self.loader, workers, restarts_each_pass=restarts_each_pass)
         #: the loader's `collate_fn`, unless it is the default one
         self.collate: Callable[[list[Any]], Any] | None = None
         #: the index in the dataset of each item

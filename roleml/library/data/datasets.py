@@ -23,7 +23,7 @@ from roleml.library.data.options import ReadOptions
 from roleml.library.data.progress import ScanProgress
 from roleml.library.data.scans import Scan, Scanner, is_list_of_numbers, label_without_tensor
 from roleml.library.data.sources import Array, Piece
-from roleml.library.data.streams import StoredItems
+from roleml.library.data.stored_items import StoredItems
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.target_counts import ItemCounts, TargetCounts
 from roleml.library.data.workers import Job, Workers
@@ -52,6 +52,8 @@ class ScanRules:
     needs_classes: bool = True
     #: False if large targets are kept whole
     counts_targets: bool = True
+    #: True for a run that continues with earlier rules for streams and workers: see `compat.py`
+    restarts_each_pass: bool = False
 
 
 class Datasets:
@@ -67,16 +69,22 @@ class Datasets:
         Items that are None are left out.
         """
         self._options = options
+        self.restarts_each_pass = rules.restarts_each_pass
         self._is_held_out = [piece.part not in (None, "train") for piece in pieces]
         with rng_state.seeded("data"):
-            self.each = [Items(piece.content, options.loader_workers) for piece in pieces]
+            self.each = [
+                Items(piece.content, options.loader_workers, restarts_each_pass=rules.restarts_each_pass)
+                for piece in pieces
+            ]
             for items in self.each:  # else one part or client would get the samples of another
                 if items.sampler is not None and sum(each.dataset is items.dataset for each in self.each) > 1:
                     items.drop_undrawn_items()
         #: False if all items are in lists or tensors
         self.reads_on_demand = not all(_is_in_memory(items.dataset) for items in self.each)
-        #: True if the training items only stand for streams: see `streams.py`
-        self.are_streams = any(isinstance(items.dataset, StoredItems) for items in self.each)
+        #: the datasets that have the items of a stream: see `streams.py`
+        self.of_streams = [items.dataset for items in self.each if isinstance(items.dataset, StoredItems)]
+        #: True if the training items only stand for streams, which each pass reads
+        self.are_streams = any(stored.stream is not None for stored in self.of_streams)
         custom_collate = next((each.collate for each in self.each if each.collate), None)
         self._collate_fns = [each.collate if each.is_loader else custom_collate for each in self.each]
         selection = tuple(

@@ -24,6 +24,8 @@ from roleml.library.data.sources import Array
 
 #: the decision to read without workers and streams, and to keep all targets: see `compat.py`
 LOADS_AS_RELEASED = "loads_as_released"
+#: the decision to open each stream and to start all workers again for each pass: see `compat.py`
+RESTARTS_EACH_PASS = "restarts_each_pass"
 #: little-endian, so that the text means the same on every machine
 _INDEX_TYPE = "<i8"
 

@@ -23,6 +23,7 @@ from roleml.library.data.batches import combine, sampler_for
 from roleml.library.data.datasets import MissingItemError
 from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
 from roleml.library.data.options import BatchOptions, ReadOptions, listed
+from roleml.library.data.pickling import SHARED_FROM_BYTES
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, Source, extra
 from roleml.library.data.views import DatasetBatchView, identity
@@ -38,8 +39,8 @@ from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.data")
 
-#: A larger array leaves a worker through shared memory, which is faster than a pipe.
-_SHARED_FROM_BYTES = 1 << 16
+#: Persistent workers end with their pass if several simulated clients would together train with more.
+_MOST_PERSISTENT_WORKERS = 32
 #: After a batch with larger targets, freed memory goes back to the system.
 _TRIMMED_FROM_BYTES = 2 << 20
 _SKIPS_ITEMS = (
@@ -213,14 +214,20 @@ class Share:
         return subset
 
     def read_records(self, index_batches: Iterable[list[int]]) -> Iterator[list[Any]]:
-        """Yield the items of each batch. Each is read alone, since a `collate_fn` may mix records.
+        """Yield the items of each batch. Each is read alone, since a `collate_fn` may mix records."""
+        if self.datasets is None and not self.finish.types and not self.requested_workers().count:
+            return map(self.__items, index_batches)  # nothing draws a random number
+        read = copy.copy(self).__items  # idle workers must not keep their owner alive
+        owner = self if self.keeps_workers() else None
+        return _read_with_secret_seeds(self.requested_workers(), read, index_batches, owner)
 
-        Workers get secret seeds: with known ones, a record would decide the random numbers of the next.
-        """
+    def keeps_workers(self) -> bool:
+        """Return True if the user's loader has persistent workers, and the clients are few enough."""
         workers = self.requested_workers()
-        if not workers.count:
-            return map(self.__items, index_batches)
-        return workers.map(self.__items, [Job(batch, secrets.token_hex()) for batch in index_batches])
+        if not workers.are_persistent:
+            return False
+        clients = len(self.data.clients)
+        return clients <= 1 or clients * workers.count <= _MOST_PERSISTENT_WORKERS
 
     def __items(self, positions: list[int]) -> list[Any]:
         items = []
@@ -277,7 +284,9 @@ class Batches(DatasetBatchView):
         datasets = share.datasets
         batch_size = options.batch_size
         if datasets is not None and not is_training:
-            batch_size = datasets.held_out_batch_size(share.indices) or batch_size
+            own_size = datasets.held_out_batch_size(share.indices)
+            if own_size and (own_size > 1 or part not in share.data.rebatched_parts):
+                batch_size = own_size
         super().__init__(
             share,
             batch_size=batch_size,
@@ -297,7 +306,7 @@ class Batches(DatasetBatchView):
         #: the number of worker processes that the user has requested
         self.workers = self.__workers.count
         self.__seed = f"{seed} {client or 0}"
-        #: the number of training passes with workers so far, which is part of each batch's seed
+        #: the number of passes with workers so far, which is part of each training batch's seed
         self.__passes = 0
         self.__uses_sampler = is_training and datasets is not None and datasets.has_sampler(share.indices)
         #: True if a pass draws numbers from the global generators
@@ -356,6 +365,11 @@ class Batches(DatasetBatchView):
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore a result of `state_dict`."""
+        if "position" in state_dict:  # a site stores no decisions about its data
+            raise ValueError(
+                "this run began to read its stream in each pass, and the stored stream has another test "
+                "part; finish the run with the version of RoleML that began it, or begin a new one"
+            )
         super().load_state_dict(state_dict)
         self.__passes = state_dict.get("passes", 0)
 
@@ -384,8 +398,8 @@ class Batches(DatasetBatchView):
         """Let torch's workers read the batches, each with its own seed. Only training has new seeds."""
         share = self.dataset
         seed = "test"
+        self.__passes += 1
         if self.is_for_training:
-            self.__passes += 1
             seed = f"train {self.__seed} {self.__passes}"
         jobs = [Job(batch, f"{seed} {number} {batch[0]}") for number, batch in enumerate(index_batches)]
         workers = self.__workers
@@ -393,7 +407,9 @@ class Batches(DatasetBatchView):
             workers = replace(workers, arguments={**workers.arguments, "prefetch_factor": self.prefetch})
         # The workers of the user's loader do only its work, so `augment` keeps its random numbers.
         transforms = bool(share.data.options.loader_workers)
-        batches = workers.map(partial(_read_in_worker, share, transforms=transforms), jobs)
+        is_repeated = self.is_for_training or self.__passes > 1  # most tests have only one pass
+        owner = self if is_repeated and share.keeps_workers() else None
+        batches = workers.map(partial(_read_in_worker, share, transforms=transforms), jobs, owner=owner)
         if share.is_raw:
             return map(share.datasets.layout.split, batches, map(len, index_batches))
         pairs = _received_pairs(batches, index_batches, is_scanned=share.data.source.is_scanned)
@@ -445,7 +461,21 @@ def records_in(dataset: Any, index_batches: Iterable[list[int]]) -> Iterator[lis
     """Yield the items of each batch of any dataset, for a training that protects records."""
     if isinstance(dataset, Share):
         return dataset.read_records(index_batches)
-    return ([dataset[index] for index in batch] for batch in index_batches)
+    in_this_process = Workers.of(dataset, None, 0)
+    return _read_with_secret_seeds(
+        in_this_process, lambda batch: [dataset[at] for at in batch], index_batches
+    )
+
+
+def _read_with_secret_seeds(
+    workers: Workers,
+    read: Callable[[list[int]], list[Any]],
+    index_batches: Iterable[list[int]],
+    owner: object = None,
+) -> Iterator[list[Any]]:
+    """Read each batch with a secret seed. With a known one, a record would decide the numbers of the next."""
+    jobs = [Job(batch, secrets.token_hex()) for batch in index_batches]
+    return replace(workers, seeds_own_generators=True).map(read, jobs, owner=owner)
 
 
 def _trim_after_large_targets(batch: Any) -> Any:
@@ -477,7 +507,7 @@ def _read_in_worker(share: Share, positions: list[int], *, transforms: bool) -> 
         pair = share.finish.pair(*pair)
     return [
         torch.from_numpy(np.require(array, requirements=["C", "W"]))
-        if array.nbytes >= _SHARED_FROM_BYTES and array.dtype != object
+        if array.nbytes >= SHARED_FROM_BYTES and array.dtype != object
         else array
         for array in pair
     ]

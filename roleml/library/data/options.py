@@ -24,6 +24,10 @@ OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "s
 STORED_DECISIONS = "stored_decisions"
 #: the argument of `batches` with which a real site shuffles like the simulated client of that number
 SHUFFLED_AS = "shuffled_as"
+#: the argument of `read` which says that the training has `local_steps`, so that a stream may have no end
+IN_STEPS = "in_steps"
+#: the argument of `read` with the parts in which the run's batch size replaces a loader's size of one
+REBATCHED_PARTS = "rebatched_parts"
 NEW_DATA = (*OF_FILES, "transforms")
 """The options of data that may be different for new samples."""
 

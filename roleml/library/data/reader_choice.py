@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +38,7 @@ from roleml.library.data.keras_data import (
 from roleml.library.data.leaf import is_leaf, read_leaf
 from roleml.library.data.mnist import read_parts
 from roleml.library.data.object_reader import image_column, is_itemised, read_objects
-from roleml.library.data.options import DataOptions
+from roleml.library.data.options import PARTS, DataOptions
 from roleml.library.data.site_rules import refuse_column_rule
 from roleml.library.data.sources import Piece, Source, extra
 from roleml.library.data.streams import is_stream, with_stored_streams
@@ -64,13 +65,16 @@ def open_source(
     *,
     trains_on_held_out: bool = False,
     loads_as_released: bool = False,
+    restarts_each_pass: bool = False,
+    in_steps: bool = False,
     findings: Callable[[], dict[Any, Any]] = dict,
 ) -> Source:
     """Load a path or object with the reader that fits it, and return all samples, not yet split or divided.
 
     If the options `validation` and `test` name further data, their samples are included. Their files are
     taken out of the training data, unless a continued run of an earlier release `trains_on_held_out`.
-    For `loads_as_released`, see `compat.py`, and for `findings`, see `ScanRules`.
+    For `loads_as_released` and `restarts_each_pass`, see `compat.py`, and for `findings`, see `ScanRules`.
+    A training `in_steps` does not look for the end of a stream.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -90,7 +94,8 @@ def open_source(
     pieces = _without_held_out_files(pieces, excluded, options)
     for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
     if not loads_as_released:
-        pieces = with_stored_streams(pieces, options, findings, warnings)
+        may_store_whole = not (in_steps or restarts_each_pass)
+        pieces = with_stored_streams(pieces, options, findings, warnings, may_store_whole=may_store_whole)
     warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):
         raise ValueError(
@@ -114,7 +119,9 @@ def open_source(
         raise option_error(
             "raw", f"is for datasets, loaders and arrays, and the data are {kinds.pop()}; remove it"
         )
-    rules = ScanRules(findings, needs_classes=_needs_classes(pieces, options))
+    rules = ScanRules(
+        findings, needs_classes=_needs_classes(pieces, options), restarts_each_pass=restarts_each_pass
+    )
     if loads_as_released:
         rules = ScanRules(findings, counts_targets=False)
         options = replace(options, loader_workers=0)
@@ -145,6 +152,18 @@ def open_source(
     if isinstance(source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
     return samples
+
+
+def may_have_streams(source: Any, reader: Any) -> bool:
+    """Tell, without reading them, whether these data could give a client a stream."""
+    if reader is not None or is_stream(source) or is_data_module(source):
+        return True
+    if isinstance(source, Mapping | list | tuple):
+        entries = source.values() if isinstance(source, Mapping) else source
+        return any(may_have_streams(entry, None) for entry in islice(entries, len(PARTS)))
+    if isinstance(source, str):  # it may name an object
+        return source not in _BUILT_IN and not os.path.exists(source)
+    return callable(source)
 
 
 def divides_by_labels(options: DataOptions) -> bool:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import pickle
+import random
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import chain, count, islice, zip_longest
@@ -16,6 +18,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.loading import Batches, Share, with_field_names
 from roleml.library.data.object_reader import stack_pairs
 from roleml.library.data.options import BatchOptions
+from roleml.library.data.pickling import pickle_item
 from roleml.library.models.arrays import as_array, leaves
 from roleml.shared.errors import option_error
 
@@ -23,6 +26,12 @@ logger = logging.getLogger("roleml.data")
 
 #: an epoch with so many batches gets a warning, unless the stream has a length
 _SUSPICIOUS_BATCHES = 10_000
+#: the size of the buffer in which an epoch shuffles a stream's items
+_SHUFFLED_BYTES = 16 << 20
+_SKIPS_EQUAL_ITEMS = (
+    "the training skips further items of a stream that equal one for validation or test. If different "
+    "samples can be equal, as with yes/no columns, pass separate data as 'validation' and 'test'"
+)
 
 
 class _TrainingItems:
@@ -34,6 +43,7 @@ class _TrainingItems:
         stored_items = share.datasets.each[number]
         self._stored = stored_items.dataset
         self.stream = self._stored.stream
+        self.may_shuffle = self._stored.may_shuffle
         is_trained = np.isin(share.datasets.offsets[number] + np.arange(len(stored_items)), share.indices)
         self._held_out = {self._stored.places[index] for index in stored_items.indices[~is_trained]}
 
@@ -50,13 +60,33 @@ class _TrainingItems:
         known = set(hashes.values())
         only_held_out = known - {each for place, each in hashes.items() if place not in self._held_out}
         has_same_order = True
+        skipped = 0
         for place, item in enumerate(self.stream):
             content = _hash_of(item)
             if place in hashes and content != hashes[place] and content in known:
                 has_same_order = False
             is_held_out = content in only_held_out or (has_same_order and place in self._held_out)
-            if item is not None and not is_held_out:
+            if is_held_out:
+                skipped += 1
+                if skipped == len(self._held_out) + 1:
+                    warn_once(logger, _SKIPS_EQUAL_ITEMS)
+            elif item is not None:
                 yield item
+
+
+def _shuffle_in_buffer(items: Iterator[Any], generator: random.Random) -> Iterator[Any]:
+    """Yield all items, each drawn at random from a buffer of limited size that the next ones refill."""
+    buffer = []
+    total_bytes = 0
+    for item in items:
+        buffer.append(pickle_item(item))
+        total_bytes += len(buffer[-1])
+        while total_bytes > _SHUFFLED_BYTES:
+            drawn = buffer.pop(generator.randrange(len(buffer)))
+            total_bytes -= len(drawn)
+            yield pickle.loads(drawn)
+    generator.shuffle(buffer)
+    yield from map(pickle.loads, buffer)
 
 
 def _hash_of(item: Any) -> bytes:
@@ -68,7 +98,7 @@ def _hash_of(item: Any) -> bytes:
 
 
 class StreamBatches(Batches):
-    """The batches of a stream, in its own order. Several streams take turns.
+    """The batches of a stream that is read in each pass. Several streams take turns.
 
     The length is the number of samples in the last epoch, or in the last call of `next_batches`. It is the
     client's weight. Before that, it is the number of the stored items that are for training.
@@ -76,9 +106,10 @@ class StreamBatches(Batches):
 
     def __init__(self, share: Share, options: BatchOptions, client: int | None, seed: int) -> None:
         if options.prefetch:
-            raise option_error("prefetch", "has no effect on a stream; remove it")
+            raise option_error("prefetch", "has no effect on a stream that is read in each pass; remove it")
         super().__init__(share, "train", options, client, seed)
         self._streams = [_TrainingItems(share, number) for number in share.datasets.numbers_of(share.indices)]
+        self._shuffles_epochs = options.shuffle
         self._seed = f"stream {seed} {client or 0}"
         #: the number of the current pass, and the number of its batches that `next_batches` has given
         self._pass = 0
@@ -130,7 +161,7 @@ class StreamBatches(Batches):
         """Yield the items of each further batch, without end, unless `drop_last` leaves no batch."""
         while True:
             # after an error, the stream is opened again at the same position
-            rest = self._rest or islice(self._read_pass(), self._position, None)
+            rest = self._rest or islice(self._read_pass(shuffle=False), self._position, None)
             self._rest = None
             batch = next(rest, None)
             if batch is not None:
@@ -146,7 +177,7 @@ class StreamBatches(Batches):
         """Yield the items of each batch of an epoch, and warn if there seems to be no end."""
         may_be_endless = not all(hasattr(each.stream, "__len__") for each in self._streams)
         number = 0
-        for number, batch in enumerate(self._read_pass(), 1):
+        for number, batch in enumerate(self._read_pass(shuffle=self._shuffles_epochs), 1):
             if number == _SUSPICIOUS_BATCHES and may_be_endless:
                 warn_once(
                     logger, "an epoch of a stream goes on and on; an endless stream needs 'local_steps'"
@@ -154,10 +185,11 @@ class StreamBatches(Batches):
             yield batch
         self._batch_count = number
 
-    def _read_pass(self) -> Iterator[tuple[int, list[Any]]]:
+    def _read_pass(self, *, shuffle: bool) -> Iterator[tuple[int, list[Any]]]:
         """Yield the number of a stream with the items of a batch. Their random numbers follow the seed."""
         seed = f"{self._seed} {self._pass}"
-        in_turns = filter(None, chain.from_iterable(zip_longest(*map(self._in_batches, self._streams))))
+        by_stream = [self._in_batches(stream, shuffle=shuffle) for stream in self._streams]
+        in_turns = filter(None, chain.from_iterable(zip_longest(*by_stream)))
         for position in count():
             with rng_state.seeded(f"{seed} {position}"):
                 batch = next(in_turns, None)
@@ -165,10 +197,12 @@ class StreamBatches(Batches):
                 return
             yield batch
 
-    def _in_batches(self, stream: _TrainingItems) -> Iterator[tuple[int, list[Any]]]:
+    def _in_batches(self, stream: _TrainingItems, *, shuffle: bool) -> Iterator[tuple[int, list[Any]]]:
         """Group a stream's items. A single last one joins the batch before it, for batch normalisation."""
         size = self.batch_size
         items = iter(stream)
+        if shuffle and stream.may_shuffle:
+            items = _shuffle_in_buffer(items, random.Random(f"{self._seed} {self._pass} {stream.number}"))
         pending = list(islice(items, size + 2))
         if not pending:
             raise ValueError(

@@ -1,14 +1,13 @@
-"""Some items of each client's stream, usually the first, which stand for it before the training.
+"""The stored items that stand for each client's stream.
 
-They are an ordinary dataset, from which the guesses and the parts for validation and test come.
-`stream_batches.py` reads the stream itself.
+Streams that end, and do not change from pass to pass, are stored whole, and so become ordinary datasets. Of
+other streams, a sample is stored, from which the guesses and the parts for validation and test come.
+`stream_batches.py` reads such a stream in each pass.
 """
 
 from __future__ import annotations
 
-import io
 import logging
-import pickle
 import random
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
@@ -21,11 +20,13 @@ from roleml.core.logs import warn_once
 from roleml.library.data.dataset_items import fields_of
 from roleml.library.data.keras_data import KerasSamples
 from roleml.library.data.options import DataOptions, listed
+from roleml.library.data.pickling import pickle_item
 from roleml.library.data.progress import ScanProgress
 from roleml.library.data.scans import label_without_tensor
-from roleml.library.data.sources import Array, Piece, SpooledArray
+from roleml.library.data.sources import Piece, SpooledArray
+from roleml.library.data.stored_items import SecondReading, Spans, StoredItems, read_again, read_whole
 from roleml.library.floors import floors
-from roleml.library.models.arrays import is_tensor, leaves
+from roleml.library.models.arrays import leaves
 from roleml.library.models.fields import LABELS
 from roleml.shared.errors import option_error
 
@@ -43,6 +44,15 @@ _MOST_STORED_BYTES = 4 << 30
 #: the limit of items for a stream that has to be divided
 _MOST_DIVIDED_ITEMS = 1_000_000
 _CANNOT_BE_DIVIDED = "cannot be divided or mixed with other data; give each client one stream"
+_CANNOT_BE_COUNTED = "its rule 'min_count' cannot count the rows of a stream; use a dataset with an index"
+_SAME_IN_EACH_EPOCH = (
+    "with 'prefetch', a stream is read only once, so its random items are the same in each epoch; remove "
+    "'prefetch' to get new ones"
+)
+_TOO_LONG = (
+    "a stream is too long to be stored, so each pass reads it again, and shuffles only neighbouring items. "
+    "If it cannot begin anew, it has lost the items that were read to look for its end"
+)
 
 
 def is_stream(data: Any) -> bool:
@@ -61,31 +71,18 @@ def divides_anew(options: DataOptions) -> bool:
     return options.by is False or bool(options.ways)
 
 
-class StoredItems:
-    """A dataset with items of a stream. Unless they are small, they are in a temporary file."""
-
-    def __init__(self, content: Array, spans: dict[int, tuple[int, int]], stream: Any) -> None:
-        self._content = content
-        self._spans = list(spans.values())
-        #: the place of each item in the stream
-        self.places = list(spans)
-        #: the training stream that has these items; None for validation and test
-        self.stream = stream
-
-    def __len__(self) -> int:
-        return len(self._spans)
-
-    def __getitem__(self, index: int) -> Any:
-        begin, end = self._spans[index]
-        return pickle.loads(self._content[begin:end].tobytes())
-
-
 def with_stored_streams(
-    pieces: list[Piece], options: DataOptions, findings: Callable[[], dict[Any, Any]], warnings: list[str]
+    pieces: list[Piece],
+    options: DataOptions,
+    findings: Callable[[], dict[Any, Any]],
+    warnings: list[str],
+    *,
+    may_store_whole: bool,
 ) -> list[Piece]:
     """Replace each stream by its `StoredItems`, if each client has its own stream.
 
     Other streams stay as they are: they have to be divided or counted, and so are read to their end.
+    Without `may_store_whole`, the streams are read in each pass, and in their own order.
 
     Raises:
         ValueError: an option or a site's rule does not work with streams.
@@ -100,9 +97,8 @@ def with_stored_streams(
     if floors().min_count > 1:
         if all(hasattr(_without_loader(piece.content), "__len__") for piece in streams):
             return pieces
-        raise ValueError(
-            "its rule 'min_count' cannot count the rows of a stream; use a dataset with an index"
-        )
+        if not may_store_whole:
+            raise ValueError(_CANNOT_BE_COUNTED)
     if options.loader_workers:
         raise option_error("loader_workers", "has no effect on a stream, which is read in order; remove it")
     if any(getattr(piece.content, "num_workers", 0) for piece in streams):
@@ -110,8 +106,10 @@ def with_stored_streams(
     known = findings()
     key = ("streams", len(pieces))
     if key not in known:
-        known[key] = _store(pieces, options)
-    return list(known[key])
+        known[key] = _store(pieces, options, may_store_whole=may_store_whole)
+    stored, further_warnings = known[key]
+    warnings += further_warnings
+    return list(stored)
 
 
 def _with_required_end(data: Any) -> Any:
@@ -142,36 +140,94 @@ class _EndingStream:
         return getattr(stream, name)
 
 
-def _store(pieces: Sequence[Piece], options: DataOptions) -> list[Piece]:
-    """Return the pieces with `StoredItems` in the place of each stream. A loader keeps its settings."""
+def _store(
+    pieces: Sequence[Piece], options: DataOptions, *, may_store_whole: bool
+) -> tuple[list[Piece], list[str]]:
+    """Return the pieces with `StoredItems` in the place of each stream, and warnings about that."""
     streams = {
         at: _without_loader(piece.content) for at, piece in enumerate(pieces) if is_stream(piece.content)
     }
+    training = {at: stream for at, stream in streams.items() if pieces[at].part in (None, "train")}
+    warnings: list[str] = []
+    # a reading of Keras's data calls their hooks, which count as an epoch
+    if may_store_whole and not any(isinstance(stream, KerasSamples) for stream in training.values()):
+        stored = _store_whole_or_samples(training, options, warnings)
+    else:
+        stored = _store_samples(training, options)
     with SpooledArray() as store:
-        spans = {at: _write_items(stream, pieces[at], store, options) for at, stream in streams.items()}
+        spans = {
+            at: _write_all(streams[at], str(pieces[at].part), store) for at in streams if at not in stored
+        }
         content = store.array(np.uint8)
-    stored = list(pieces)
-    for at, stream in streams.items():
-        given, client, part = pieces[at]
-        items: Any = StoredItems(content, spans[at], stream if part in (None, "train") else None)
-        if given is not stream:
-            from torch.utils.data import DataLoader
+    stored |= {at: StoredItems(content, each) for at, each in spans.items()}
+    return [
+        _with_items(each, stored[at]) if at in stored else each for at, each in enumerate(pieces)
+    ], warnings
 
-            items = DataLoader(
-                items, given.batch_size, collate_fn=given.collate_fn, drop_last=given.drop_last
-            )
-        stored[at] = Piece(items, client, part)
-    return stored
+
+def _with_items(piece: Piece, items: StoredItems) -> Piece:
+    """Return a piece with stored items in the place of its stream. A loader keeps its settings."""
+    if not len(items):
+        raise ValueError(
+            f"a stream for the part {piece.part or 'train'!r} has no items; let its __iter__ begin anew each "
+            "time"
+        )
+    given = piece.content
+    content: Any = items
+    if given is not _without_loader(given):
+        from torch.utils.data import DataLoader
+
+        content = DataLoader(
+            content, given.batch_size, collate_fn=given.collate_fn, drop_last=given.drop_last
+        )
+    return piece._replace(content=content)
+
+
+def _store_whole_or_samples(
+    streams: dict[int, Any], options: DataOptions, warnings: list[str]
+) -> dict[int, StoredItems]:
+    """Store these numbered training streams whole if that suits all of them, and else a sample of each."""
+    whole = read_whole(streams)
+    again = {at: read_again(streams[at], items) for at, items in whole.items()}
+    changes = {SecondReading.OTHERS} if options.shuffle else {SecondReading.OTHERS, SecondReading.REORDERED}
+    has_changes = not changes.isdisjoint(again.values())
+    if len(whole) < len(streams):
+        warnings.append(_TOO_LONG)
+    elif options.prefetch or not has_changes:
+        if has_changes:
+            warnings.append(_SAME_IN_EACH_EPOCH)
+        for at, items in whole.items():
+            if again[at] is SecondReading.REORDERED and options.shuffle:
+                items.sort_by_content()
+        return whole
+    samples = _store_samples(streams | whole, options)
+    for at, items in samples.items():
+        items.may_shuffle = True
+        if again.get(at) is not SecondReading.NONE:
+            items.stream = streams[at]
+    return samples
+
+
+def _store_samples(streams: dict[int, Any], options: DataOptions) -> dict[int, StoredItems]:
+    """Store some items of each of these numbered training streams."""
+    if floors().min_count > 1:
+        raise ValueError(_CANNOT_BE_COUNTED)
+    written = {}
+    with SpooledArray() as store:
+        for at, stream in streams.items():
+            with rng_state.seeded("stream train"):
+                written[at] = _write_sample(stream, store, options)
+        content = store.array(np.uint8)
+    samples = {}
+    for at, (spans, has_ended) in written.items():
+        samples[at] = items = StoredItems(content, spans)
+        items.stream = streams[at]
+        items.are_first = not has_ended
+    return samples
 
 
 def _without_loader(data: Any) -> Any:
     return data.dataset if hasattr(data, "batch_sampler") else data
-
-
-def _write_item(item: Any, store: SpooledArray) -> tuple[int, int]:
-    file = io.BytesIO()
-    _ItemPickler(file, pickle.HIGHEST_PROTOCOL).dump(item)
-    return store.add(file.getvalue())
 
 
 def _class_of(item: Any, options: DataOptions) -> Any:
@@ -193,25 +249,32 @@ def _seem_sorted(classes: list[Any]) -> bool:
     return None not in runs and len(runs) == len(set(runs)) <= len(classes) // 2
 
 
-def _scanned_length(stream: Any, first_classes: list[Any]) -> int:
+def _scanned_length(stream: Any, first_classes: list[Any], options: DataOptions) -> int:
     """Return how far a stream that begins with these classes is read, to find the others."""
+    if isinstance(stream, StoredItems):
+        return len(stream)
+    if options.classes:
+        return 0
     seems_sorted = _seem_sorted(first_classes)
     if hasattr(stream, "__len__") and (seems_sorted or len(stream) <= _LONGEST_SCANNED):
         return len(stream)
     return _LONGEST_SCANNED if seems_sorted else 0
 
 
-def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> dict[int, tuple[int, int]]:
-    """Store a stream's first items. If it is scanned, store a random sample and each class's first item."""
+def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> tuple[Spans, bool]:
+    """Store a stream's first items. If it is scanned, store a random sample and each class's first item.
+
+    The second result is True if the stream was read to its end.
+    """
     items = enumerate(stream)
     spans = {}
     classes = []
     for place, item in islice(items, STORED_ITEMS):
-        spans[place] = _write_item(item, store)
+        spans[place] = store.add(pickle_item(item))
         classes.append(_class_of(item, options))
-    if options.classes or len(spans) < STORED_ITEMS:
-        return spans
-    further = max(0, _scanned_length(stream, classes) - STORED_ITEMS)
+    if len(spans) < STORED_ITEMS:
+        return spans, True
+    further = max(0, _scanned_length(stream, classes, options) - STORED_ITEMS)
     progress = ScanProgress(further, "items at most")
     generator = random.Random(0)
     drawn = list(spans)
@@ -221,45 +284,27 @@ def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> dic
         slot = generator.randint(0, place)  # reservoir sampling
         if label not in first_places and len(first_places) < _MOST_CLASSES:
             first_places[label] = place
-            spans[place] = _write_item(item, store)
+            spans[place] = store.add(pickle_item(item))
         elif slot < STORED_ITEMS:
             drawn[slot] = place
-            spans[place] = _write_item(item, store)
+            spans[place] = store.add(pickle_item(item))
         progress.add(1)
-    if len(first_places) > 1 and _seem_sorted(classes):
-        warn_once(logger, "a stream seems sorted by class, and is trained on in that order; shuffle it")
-    return {place: spans[place] for place in sorted({*drawn, *first_places.values()})}
+    if further and len(first_places) > 1 and _seem_sorted(classes):
+        warn_once(
+            logger, "a stream seems sorted by class, and cannot be shuffled as a whole; shuffle its source"
+        )
+    count = place + 1
+    has_ended = count < STORED_ITEMS + further or (hasattr(stream, "__len__") and count >= len(stream))
+    return {place: spans[place] for place in sorted({*drawn, *first_places.values()})}, has_ended
 
 
-def _write_all(stream: Any, part: str, store: SpooledArray) -> dict[int, tuple[int, int]]:
+def _write_all(stream: Any, part: str, store: SpooledArray) -> Spans:
     """Store a stream for validation or test. Raise ValueError if it seems endless."""
     spans = {}
-    for place, item in enumerate(stream):
-        spans[place] = _write_item(item, store)
-        is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_STORED_BYTES
-        if is_long and not hasattr(stream, "__len__"):
-            raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
-    return spans
-
-
-def _write_items(
-    stream: Any, piece: Piece, store: SpooledArray, options: DataOptions
-) -> dict[int, tuple[int, int]]:
-    """Store some items of a training stream, or all of another one. Return their spans by their places."""
-    part = piece.part or "train"
     with rng_state.seeded(f"stream {part}"):
-        spans = _write_sample(stream, store, options) if part == "train" else _write_all(stream, part, store)
-    if not spans:
-        raise ValueError(
-            f"a stream for the part {part!r} has no items; let its __iter__ begin anew each time"
-        )
+        for place, item in enumerate(stream):
+            spans[place] = store.add(pickle_item(item))
+            is_long = len(spans) > _MOST_TEST_ITEMS or spans[place][1] - spans[0][0] > _MOST_STORED_BYTES
+            if is_long and not hasattr(stream, "__len__"):
+                raise option_error(part, "is a stream that seems endless; shorten it, or give it a __len__")
     return spans
-
-
-class _ItemPickler(pickle.Pickler):
-    """A pickler that stores only a tensor's own numbers. torch stores all of which it is a view."""
-
-    def reducer_override(self, value: Any) -> Any:
-        if is_tensor(value) and hasattr(value, "detach"):  # its storage comes here, too
-            return value.detach().clone().__reduce_ex__(pickle.HIGHEST_PROTOCOL)
-        return NotImplemented

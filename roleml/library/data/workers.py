@@ -1,14 +1,16 @@
 """Reading in the worker processes of torch's `DataLoader`.
 
 RoleML chooses the *jobs*, such as the indices of each batch, and gives each job a seed. So the results do not
-depend on the number of workers. Workers exist only during one pass.
+depend on the number of workers. Workers exist only during one pass, unless they are persistent.
 """
 
 from __future__ import annotations
 
 import ast
+import errno
 import linecache
 import logging
+import math
 import multiprocessing
 import os
 import pickle
@@ -19,12 +21,16 @@ import threading
 import time
 import traceback
 import zlib
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
+from roleml.library.data.idle_workers import idle_loaders
+from roleml.library.data.own_generators import Seeder, generator_seeders, seeding_methods
+from roleml.library.data.pickling import SHARED_FROM_BYTES, PackedResult
 from roleml.library.data.sources import extra
 from roleml.library.floors import LOADER_WORKERS
 from roleml.shared.waiting import is_clock_virtual
@@ -33,10 +39,10 @@ logger = logging.getLogger("roleml.data")
 
 #: the arguments of a `DataLoader` that only its workers use
 _WORKER_ARGUMENTS = ("prefetch_factor", "timeout", "multiprocessing_context")
-#: the methods with which the transforms of MONAI and Albumentations seed their own generators
-_SEEDING_METHODS = ("set_random_seed", "set_random_state")
 _PICKLING_ERRORS = (pickle.PickleError, AttributeError, TypeError)
 _PARENT_CHECK_S = 0.2
+_NO_ROOM = "the shared memory for a loader's workers is full"
+_MAKE_ROOM = "give /dev/shm more room, as with Docker's --shm-size, or write 'loader_workers: 0'"
 
 
 class Job(NamedTuple):
@@ -56,18 +62,32 @@ class Workers:
     pin_memory: bool = False
     #: each of the user's datasets that the workers read, with its `worker_init_fn` or None
     datasets: Sequence[tuple[Any, Any]] = ()
+    #: True if the loader has `persistent_workers`
+    are_persistent: bool = False
+    #: True if each job also seeds the generators that the datasets keep, such as a `default_rng`
+    seeds_own_generators: bool = False
 
     @staticmethod
-    def of(dataset: Any, loader: Any, count: int | None) -> Workers:
-        """Return the settings of a dataset's loader, if any. `count` replaces its `num_workers`."""
+    def of(dataset: Any, loader: Any, count: int | None, *, restarts_each_pass: bool = False) -> Workers:
+        """Return the settings of a dataset's loader, if any. `count` replaces its `num_workers`.
+
+        For `restarts_each_pass`, see `compat.py`.
+        """
         if loader is None:
-            return Workers(count or 0, datasets=[(dataset, None)])
-        return Workers(
-            loader.num_workers if count is None else count,
-            {name: getattr(loader, name) for name in _WORKER_ARGUMENTS},
-            loader.pin_memory,
-            [(dataset, loader.worker_init_fn)],
-        )
+            workers = Workers(count or 0, datasets=[(dataset, None)])
+        else:
+            workers = Workers(
+                loader.num_workers if count is None else count,
+                {name: getattr(loader, name) for name in _WORKER_ARGUMENTS},
+                loader.pin_memory,
+                [(dataset, loader.worker_init_fn)],
+            )
+        if restarts_each_pass or not workers.count:
+            return workers
+        if count is None and _only_stacks_tensors(loader):
+            return replace(workers, count=0)
+        are_persistent = loader is not None and loader.persistent_workers
+        return replace(workers, are_persistent=are_persistent, seeds_own_generators=True)
 
     @staticmethod
     def joined(several: Sequence[Workers]) -> Workers:
@@ -86,45 +106,56 @@ class Workers:
         (result,) = self.map(read, [Job(argument, "data")])
         return result
 
-    def map(self, read: Callable[[Any], Any], jobs: Sequence[Job]) -> Generator[Any, None, None]:
+    def map(
+        self, read: Callable[[Any], Any], jobs: Sequence[Job], *, owner: object = None
+    ) -> Generator[Any, None, None]:
         """Yield `read(job.argument)` for each job in order. The global generators stay as they are.
 
-        An error of `read` is raised with its own type, text and notes. The workers end with the iterator.
+        An error of `read` is raised with its own type, text and notes. The workers end with the iterator,
+        unless they have an `owner`. They then wait for its next call, which must have the same `read`.
         """
-        reading = _Reading(read, self.datasets)
-        results = self._start(reading, jobs)
-        if results is None:
-            yield from map(reading.read_here, jobs)
+        reading = _Reading(read, self)
+        loader = None if owner is None else idle_loaders.pop(owner, None)
+        if loader is None:
+            loader, results = self._start(reading, jobs, persist=owner is not None)
+        else:
+            loader.sampler[:] = jobs
+            with rng_state.waiting_for_processes():
+                results = iter(loader)
+        if loader is None:
+            yield from results
             return
         try:
             for _ in jobs:
-                with rng_state.waiting_for_processes():
-                    result = next(results)
-                if isinstance(result, _Failure):
-                    raise result.error from WorkerError(result.traceback)
-                yield result
+                yield _receive(results)
+        except GeneratorExit:
+            return
         except BaseException as error:
+            owner = None
             traceback.clear_frames(error.__traceback__)  # torch's frames would keep its iterator
             raise
         finally:
-            del results  # this ends the workers
+            if owner is not None:
+                idle_loaders[owner] = loader
+            del loader, results  # this ends the workers
 
-    def _start(self, reading: _Reading, jobs: Sequence[Job]) -> Any:
-        """Start the workers, and return torch's iterator. Return None if this process has to read."""
+    def _start(self, reading: _Reading, jobs: Sequence[Job], *, persist: bool) -> tuple[Any, Iterator[Any]]:
+        """Start the workers, and return torch's loader and iterator. Without a loader, this process reads."""
         count = min(self.count, len(jobs))
         limit = int(os.environ.get(LOADER_WORKERS) or count)
         if limit < count:
             warn_once(logger, "this machine's setting 'loader_workers' limits the workers that read the data")
             count = limit
         if not count:
-            return None
+            return None, map(reading.read_here, jobs)
         torch = extra("torch", "torch", "the option 'loader_workers'")
         method = _start_method(self.arguments.get("multiprocessing_context"))
         obstacle = _obstacle_to_processes(method)
         if obstacle is None:
             loader = torch.utils.data.DataLoader(
                 _DatasetProxy(reading),
-                sampler=jobs,
+                sampler=list(jobs),
+                persistent_workers=persist,
                 batch_size=None,
                 collate_fn=_unchanged,
                 num_workers=count,
@@ -133,18 +164,50 @@ class Workers:
                 generator=torch.Generator().manual_seed(zlib.crc32(jobs[0].seed.encode())),
                 **{**self.arguments, "multiprocessing_context": method},
             )
+            if loader.pin_memory:
+                reading.shared_from_bytes = 0
+            is_single_job = len(jobs) == 1 and not persist
             try:
-                if method != "fork" and len(jobs) == 1 and not any(init for _, init in self.datasets):
+                if method != "fork" and is_single_job and not any(init for _, init in self.datasets):
                     # a new process takes seconds, and a copy also keeps open files out of the dataset
-                    return map(pickle.loads(pickle.dumps(reading)).read_here, jobs)
+                    return None, map(pickle.loads(pickle.dumps(reading)).read_here, jobs)
                 with rng_state.exclusive():  # a fork inherits the lock of a generator that is drawing
-                    return iter(loader)
+                    return loader, iter(loader)
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+                obstacle = f"{_NO_ROOM}; {_MAKE_ROOM}"  # their locks need it, too
             except _PICKLING_ERRORS as error:
                 if method == "fork":
                     raise
                 obstacle = f"the data cannot be sent to another process ({error})"
         warn_once(logger, f"the data are read without workers, since {obstacle}")
-        return None
+        return None, map(reading.read_here, jobs)
+
+
+def _only_stacks_tensors(loader: Any) -> bool:
+    """Return True if a loader runs none of the user's code, so that workers would only slow it down."""
+    from torch.utils import data
+
+    def is_plain(dataset: Any) -> bool:
+        if type(dataset) is data.Subset:
+            return is_plain(dataset.dataset)
+        if type(dataset) is data.ConcatDataset:
+            return all(map(is_plain, dataset.datasets))
+        return type(dataset) in (data.TensorDataset, list)
+
+    return loader.collate_fn is data.default_collate and is_plain(loader.dataset)
+
+
+def _receive(results: Iterator[Any]) -> Any:
+    """Wait for the next result of the workers, and return it, or raise its error."""
+    with rng_state.waiting_for_processes():
+        result = next(results)
+    if isinstance(result, _Failure):
+        raise result.error from WorkerError(result.traceback)
+    if result.lacks_room:
+        warn_once(logger, f"{_NO_ROOM}, which slows them down; {_MAKE_ROOM}")
+    return result.unpack()
 
 
 class WorkerError(Exception):
@@ -156,6 +219,8 @@ class _Failure:
 
     def __init__(self, error: Exception) -> None:
         self.traceback = "\n" + "".join(traceback.format_exception(error)).rstrip()
+        if "</torch_" in str(error):  # a file in shared memory, into which torch collates a worker's batch
+            error = OSError(f"{_NO_ROOM}; {_MAKE_ROOM}")
         try:
             self.error: Exception = pickle.loads(pickle.dumps(error))
         except _PICKLING_ERRORS:
@@ -166,19 +231,29 @@ class _Failure:
 class _Reading:
     """The work of one pass, of which each worker has a copy."""
 
-    def __init__(self, read: Callable[[Any], Any], datasets: Sequence[tuple[Any, Any]]) -> None:
+    def __init__(self, read: Callable[[Any], Any], workers: Workers) -> None:
         self._read = read
-        self._datasets = datasets
+        self._datasets = datasets = workers.datasets
+        self._seeds_own_generators = workers.seeds_own_generators
         self._failure: _Failure | None = None
         #: the user's dataset that `get_worker_info().dataset` stands for
         self.dataset = datasets[0][0] if datasets else ()
-        self._seeders = [seeder for dataset, _ in datasets for seeder in _seeding_methods(dataset)]
+        #: a smaller tensor leaves the worker through a pipe
+        self.shared_from_bytes: float = SHARED_FROM_BYTES
+
+    @cached_property
+    def _seeders(self) -> list[Seeder]:
+        """The functions that seed the datasets' own generators in the process that reads."""
+        datasets = [dataset for dataset, _ in self._datasets]
+        seeders = generator_seeders(datasets) if self._seeds_own_generators else []
+        return seeders + [method for dataset in datasets for method in seeding_methods(dataset)]
 
     def prepare_worker(self, number: int) -> None:
         """Tie a new worker to the life of its parent, and call the user's `worker_init_fn`."""
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent decides how Ctrl-C ends a run
         threading.Thread(target=_end_with_parent, args=[os.getppid()], daemon=True).start()
         try:
+            _ = self._seeders  # a generator that `worker_init_fn` makes keeps its seed
             for dataset, initialize in self._datasets:
                 self.dataset = dataset
                 if initialize is not None:
@@ -187,12 +262,17 @@ class _Reading:
             self._failure = _Failure(error)
 
     def read_in_worker(self, job: Job) -> Any:
-        """Return the result of a job, or its `_Failure`."""
+        """Return the `PackedResult` of a job, or its `_Failure`."""
         rng_state.seed(job.seed)
+        if self._failure is not None:
+            return self._failure
         try:
-            return self._failure or self._run(job)
+            packed = PackedResult.of(self._run(job), self.shared_from_bytes)
         except Exception as error:  # noqa: BLE001  # the parent raises it
             return _Failure(error)
+        if packed.lacks_room:
+            self.shared_from_bytes = math.inf
+        return packed
 
     def read_here(self, job: Job) -> Any:
         """Return the result that a worker would give for a job."""
@@ -241,18 +321,6 @@ class _DatasetProxy:
 
 def _unchanged(result: Any) -> Any:
     return result
-
-
-def _seeding_methods(dataset: Any) -> list[Callable[[int], object]]:
-    """Return the methods that seed the own generators of a dataset's transforms, also within a `Subset`."""
-    attributes = getattr(dataset, "__dict__", {})
-    methods = []
-    for owner in (dataset, *attributes.values()):
-        methods += [getattr(owner, name) for name in _SEEDING_METHODS if hasattr(type(owner), name)][:1]
-    inner = attributes.get("datasets")
-    if not isinstance(inner, list):
-        inner = [attributes["dataset"]] if "dataset" in attributes else []
-    return methods + [method for each in inner for method in _seeding_methods(each)]
 
 
 def _end_with_parent(parent_id: int) -> None:

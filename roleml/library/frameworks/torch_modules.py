@@ -84,6 +84,9 @@ class Torch(Framework):
             arguments |= {"skip_frozen": True, "seed": trial.seed}  # equal frozen weights
         return dict(arguments), cache(lambda: tried or self._throwaway(trial, arguments))
 
+    def scratch_model(self, trial: Trial, arguments: Arguments) -> Any:
+        return self._throwaway(trial, arguments)
+
     def _throwaway(self, trial: Trial, arguments: Arguments) -> Any:
         """Return a wrapper around the instance of the user's module that trials may change."""
         scratch = {self.model_key: _scratch_module(trial), "copies": False}

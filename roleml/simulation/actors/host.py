@@ -27,6 +27,7 @@ from roleml.experiments.device_profiles import has_visible_outages
 from roleml.experiments.experiment import CONDUCTOR, Experiment
 from roleml.experiments.outcome import total
 from roleml.library.compat import may_reach_into_models
+from roleml.library.data.idle_workers import end_idle_workers
 from roleml.library.models.turns import offloading_idle_models
 from roleml.library.recorder.entries import Entry
 from roleml.messaging.embedded import broker_at
@@ -296,6 +297,7 @@ class Host:
         first = next(iter(self._dormant_names.values()), None)
         with contextlib.ExitStack() as steps:  # in reverse order; an interruption ends only one of them
             steps.callback(self._restore_process_settings)
+            steps.callback(end_idle_workers)
             steps.callback(self._offloading.close)
             steps.callback(self._idle.close)
             steps.callback(self._timeline.stop)
