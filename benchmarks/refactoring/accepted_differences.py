@@ -74,6 +74,57 @@ ACCEPTED: list[Accepted] = [
     ),
 ]
 
+_OF_LOADERS = "tests/federated/test_streams_and_loaders.py::"
+_LIKE_ARRAYS = _OF_LOADERS + "test_a_finite_stream_has_the_parts_scores_and_weights_of_the_same_arrays"
+_TRAINED_VALUES = ["model.safetensors/*", "result/*", "rounds/*"]
+ACCEPTED += [
+    Accepted(
+        [
+            "stream/finite",
+            "stream/in-own-order",
+            "stream/sorted-by-class",
+            "stream/with-length",
+            "stream/for-validation-and-test",
+            "resumed/finite-stream",
+        ],
+        _TRAINED_VALUES,
+        _LIKE_ARRAYS,
+    ),
+    Accepted(
+        ["stream/late-class", "stream/read-once", "stream/prefetch", "stream/own-loader-in-fit"],
+        [REFUSAL],
+        _LIKE_ARRAYS,
+    ),
+    Accepted(
+        ["submission/stream"], ["roles", "roles/*/schema/samples", "needs/stored streams"], _LIKE_ARRAYS
+    ),
+    Accepted(
+        ["stream/noise-for-records"],
+        [REFUSAL],
+        _OF_LOADERS + "test_a_finite_stream_can_have_noise_for_records",
+    ),
+    Accepted(
+        ["stream/augmented"],
+        _TRAINED_VALUES,
+        _OF_LOADERS + "test_a_random_stream_is_new_and_shuffled_in_each_pass_and_tested_as_a_whole",
+    ),
+    Accepted(
+        ["stream/local-steps", "stream/endless", "resumed/endless-stream"],
+        ["caveats/first-items-tested", "roles", "roles/*/in_steps"],
+        _OF_LOADERS + "test_a_score_of_the_first_items_has_a_caveat",
+    ),
+    Accepted(
+        ["loader-workers/persistent"],
+        ["rounds/1/val_loss"],
+        _OF_LOADERS + "test_persistent_workers_keep_their_cache_while_the_clients_are_few",
+    ),
+    Accepted(
+        ["test-loader/no-batch-size"],
+        ["result/*loss*", "rounds/*loss", "roles", "roles/*/rebatched_parts*"],
+        _OF_LOADERS + "test_a_test_loader_keeps_its_size_unless_batches_of_one_are_useless",
+    ),
+]
+
 
 def report_unaccepted(
     differences: Differences, compared_runs: Collection[str], accepted: Sequence[Accepted]

@@ -175,6 +175,8 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
         for text in model_warnings(plan, description, model, sample):
             logger.warning("%s", text)
     _log_leaks(sample)
+    if sample is not None and sample.needs_stored_streams:
+        return experiment.as_validated(replace(description, needs_stored_streams=True))
     return experiment.as_validated()
 
 

@@ -16,6 +16,8 @@ from torch.utils.data import DataLoader, Subset, TensorDataset, get_worker_info
 
 from roleml import federated
 from roleml.core.actor import rng_state
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.packing import Draft
 from roleml.library.caveats import CaveatKind
 from roleml.library.data import loading, stored_items, stream_batches
 from roleml.library.data.data import read
@@ -277,3 +279,48 @@ def test_the_seed_of_a_run_does_not_tell_the_augmentation_of_protected_records(m
         return x
 
     assert (first_record() != first_record()).all()
+
+
+READERS = """
+import torch
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset
+
+def rows(path):
+    return TensorDataset(torch.linspace(0, 1, 160).reshape(40, 4), torch.arange(40) % 2)
+
+def loaders(path):
+    return DataLoader(rows(path), 8), DataLoader(rows(path))
+
+class Finite(IterableDataset):
+    def __init__(self, path):
+        self.rows = rows(path)
+    def __iter__(self):
+        return iter(self.rows)
+
+def spread(outputs, target):
+    return outputs.var(0, correction=0).sum()
+"""
+
+
+@pytest.mark.parametrize(
+    ("reader", "options", "features"),
+    [
+        ("Finite", {}, {"stored streams"}),
+        ("Finite", {"local_steps": 2}, {"local_steps"}),
+        ("loaders", {}, set()),
+        ("loaders", {"loss": "site_readers.spread"}, {"batch sizes of tests"}),
+        ("rows", {"epsilon": 8, "of": "records", "augment": ["torch.rand_like"]}, {"secret augmentation"}),
+    ],
+)
+def test_earlier_sites_are_only_refused_if_their_result_would_be_wrong(
+    reader, options, features, monkeypatch
+):
+    Path("site_readers.py").write_text(READERS)
+    Path("sample").touch()
+    monkeypatch.syspath_prepend(Path.cwd())
+    experiment = experiment_of(
+        model="torch.nn.Linear", data="sample", reader=f"site_readers.{reader}", **options
+    )
+    study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
+    assert set(study.needs) == {"reader", *features}
+    assert "in_steps" not in str(study.config)

@@ -47,6 +47,12 @@ class Endless(torch.utils.data.IterableDataset[Any]):
             yield image, (image[0] > 0.5).long()
 
 
+class Finite(Endless):
+    def __iter__(self) -> Any:
+        images = torch.rand(300, 1, 4, 4, generator=torch.Generator().manual_seed(self.seed))
+        return ((image, (image[0] > 0.5).long()) for image in images)
+
+
 def pixel_classifier() -> Any:
     return torch.nn.Conv2d(1, 2, 1)
 

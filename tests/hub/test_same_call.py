@@ -153,13 +153,17 @@ def test_a_task_gives_the_same_weights_on_sites(world: World, mine: Any, name: s
 
 
 @pytest.mark.filterwarnings("ignore:This DataLoader will create", "ignore:.*use of fork")
-@pytest.mark.parametrize(("reader", "steps"), [("read_with_workers", {}), ("Endless", {"local_steps": 3})])
+@pytest.mark.parametrize(
+    ("reader", "steps"), [("read_with_workers", {}), ("Endless", {"local_steps": 3}), ("Finite", {})]
+)
 def test_random_items_of_workers_and_streams_are_the_same_on_sites(
     world: World, mine: Any, reader: str, steps: dict[str, int]
 ) -> None:
     options = {**OPTIONS, **steps, "model": mine.pixel_classifier, "reader": getattr(mine, reader)}
     simulated = federated.train(data=give_task(world, "noise"), **options)
-    assert_same_weights(simulated, federated.train(data="scans", **options, **at_hub(world)))
+    real = federated.train(data="scans", **options, **at_hub(world))
+    assert_same_weights(simulated, real)
+    assert ("first-items-tested" in [caveat.kind for caveat in real.caveats]) == bool(steps)
 
 
 @pytest.mark.parametrize(

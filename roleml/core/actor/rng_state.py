@@ -31,6 +31,7 @@ _idle_allowances_s: list[float] = []
 #: the registry of `seeded_as`
 _seed_names: dict[str, str] = {}
 _seeded_hold: ContextVar[Hold | None] = ContextVar("roleml_seeded", default=None)
+_secret_seeds: random.Random = random.SystemRandom()
 
 
 def capture() -> dict[str, Any]:
@@ -286,6 +287,17 @@ def forbid_lending() -> None:
     hold = current_hold()
     if hold is not None:
         hold.may_lend = False
+
+
+def secret_seed() -> str:
+    """Return a text for `seeded` that does not follow from the seed of a run."""
+    return _secret_seeds.randbytes(16).hex()
+
+
+def repeat_secret_seeds(text: str) -> None:
+    """Let the results of `secret_seed` in this process follow from a text, for the option `seeded_noise`."""
+    global _secret_seeds
+    _secret_seeds = random.Random(text)
 
 
 def own_seed() -> int | None:

@@ -97,6 +97,8 @@ class Description:
     notes: RunNotes = field(default_factory=RunNotes, repr=False, compare=False)
     #: the sizes of the model, which are 0 until the validation has built it
     footprint: Footprint = field(default_factory=Footprint, repr=False, compare=False)
+    #: True if the submitter's sample shows that the sites have to store their streams
+    needs_stored_streams: bool = field(default=False, repr=False, compare=False)
     #: the `RoundShape` of the architecture, if one has built the roles
     round_shape: str = field(default="", repr=False, compare=False)
 

@@ -10,6 +10,7 @@ from typing import Any
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
+from roleml.library.data.options import REBATCHED_PARTS
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import BASE_LR, LOCAL_STEPS, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
@@ -25,6 +26,8 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
+        "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),
+        "secret augmentation": any(map(_augments_records_without_workers, roles)),
         "test_only": "tester" in map(class_of, roles),
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
@@ -61,6 +64,13 @@ def _sums_scores_of_images(roles: list[Any]) -> bool:
         if len(shape) > 1 and outputs >= math.prod(sorted(shape)[-2:]):  # a schema lacks the target's shape
             return True
     return False
+
+
+def _augments_records_without_workers(role: Any) -> bool:
+    """Return True if an earlier site would augment protected records with the run's public seed."""
+    return class_of(role) == "record-trainer" and any(
+        options.get("augment") and not options.get("loader_workers") for options in readings_in(role)
+    )
 
 
 def _has_schedules(options: Mapping[str, Any]) -> bool:

@@ -99,7 +99,7 @@ class Journal(Role):
 
     @Service(expand=True)
     def caveats(self, _: RoleInstanceID) -> list[dict[str, object]]:
-        """Return the caveats about the data that an external validation could not use."""
+        """Return the caveats about the site's data, such as those that a test could not use."""
         return [caveat.to_plain() for caveat in self._caveats()]
 
     @Service(expand=True)

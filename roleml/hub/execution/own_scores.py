@@ -11,7 +11,8 @@ from typing import Any
 
 from roleml.core.role.base import Role
 from roleml.hub.common.messages import Assignment
-from roleml.library.caveats import Caveat
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.floors import has_effect
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text
@@ -26,6 +27,14 @@ def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -
 def caveats_of_testers(roles: Iterable[Role]) -> list[Caveat]:
     """Return the caveats of the site's own scores, which also hold for the sum over all sites."""
     return [caveat for tester in _testers_among(roles) for caveat in tester.data_caveats()]
+
+
+def caveats_of_site(roles: Iterable[Role]) -> list[Caveat]:
+    """Return the caveats that follow from the data of a site with these roles."""
+    caveats = caveats_of_testers(roles)
+    if has_effect(CaveatKind.FIRST_ITEMS_TESTED):
+        caveats.append(Caveat(CaveatKind.FIRST_ITEMS_TESTED))
+    return caveats
 
 
 def _testers_among(roles: Iterable[Role]) -> list[Any]:

@@ -35,7 +35,7 @@ from roleml.hub.execution.activity import Reporter
 from roleml.hub.execution.failures import FailureWatch
 from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
-from roleml.hub.execution.own_scores import caveats_of_testers, keep_own_scores
+from roleml.hub.execution.own_scores import caveats_of_site, keep_own_scores
 from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
 from roleml.hub.site_rules.budget import Ledger, Payer
 from roleml.hub.site_rules.caveats import may_tell_omissions
@@ -203,7 +203,7 @@ class RunProcess:
             checksum,
             used_data_sets(self._local, self._job.settings.data, self._study),
             warnings=self._censored_warnings,
-            caveats=partial(caveats_of_testers, roles.values()),
+            caveats=partial(caveats_of_site, roles.values()),
             tells_omissions=self._tells_omissions,
         )
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)

@@ -170,7 +170,8 @@ class Server(ExitStack):
         self._record_omissions(conductor, online)
         # a short run may end before a site has begun to forward its log
         recording.catch_up_logs(warnings_so_far(conductor, online))
-        if any(is_class(role, "tester") for role in roles_in(self._study.config)):
+        may_have_streams = "reader" in self._study.needs
+        if may_have_streams or any(is_class(role, "tester") for role in roles_in(self._study.config)):
             self._data_caveats = data_caveats(conductor, online)
         sent = total_in(answers)
         warnings = logged_warnings.texts()

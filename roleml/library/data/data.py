@@ -9,7 +9,7 @@ import copy
 import logging
 import math
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import cached_property, partial
@@ -20,14 +20,22 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
+from roleml.library.caveats import CaveatKind
 from roleml.library.data.cache import Cache
-from roleml.library.data.decisions import LOADS_AS_RELEASED, decisions_from_text
+from roleml.library.data.decisions import (
+    LOADS_AS_RELEASED,
+    RESTARTS_EACH_PASS,
+    decisions_as_text,
+    decisions_from_text,
+)
 from roleml.library.data.description import describe
 from roleml.library.data.divisions import error_of_division, warnings_of_division
 from roleml.library.data.leaks import find_leaks
 from roleml.library.data.loading import Batches, BatchTransform, Share, workers_for
 from roleml.library.data.options import (
+    IN_STEPS,
     PARTS,
+    REBATCHED_PARTS,
     SHUFFLED_AS,
     STORED_DECISIONS,
     BatchOptions,
@@ -50,7 +58,7 @@ from roleml.library.data.tables.source import TableSource
 from roleml.library.data.target_counts import is_large_image
 from roleml.library.data.targets import Targets
 from roleml.library.data.workers import Job
-from roleml.library.floors import floors
+from roleml.library.floors import FLOORS, floors, record_effect
 from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -84,8 +92,10 @@ class Data:
         self.targets = targets = Targets(name, source, options)
         self.warnings = [*source.warnings, *targets.warnings]
         self._division_error: tuple[str, str] | None = None
-        #: for streams: reads them to their end, and returns the data with all of their samples
-        self._collect: Callable[[], Data] | None = None
+        #: for datasets and streams: the object or path that `read` has got
+        self._given: Any = None
+        #: the parts in which the run's batch size replaces a loader's size of one
+        self.rebatched_parts: tuple[str, ...] = ()
         #: the results of `sample` that workers have read, by their size
         self._samples: dict[int, Any] = {}
         if stored_parts is None:
@@ -110,7 +120,7 @@ class Data:
 
     def collected(self) -> Data:
         """Return these data with an index for each sample. Streams are read to their end for that."""
-        return self if self._collect is None else self._collect()
+        return _collect_streams(self._given, self.options) if self.source.is_streamed else self
 
     def require_division(self) -> None:
         """Raise ValueError if `alpha` or `classes_per_client` is set, but the labels cannot divide the
@@ -149,8 +159,8 @@ class Data:
         This also logs the warnings about the data. Raise ValueError if the split does not exist, or if a
         file lacks an input column.
         """
-        if part == "all" and self._collect is not None:
-            return self._collect().share(part, client)
+        if part == "all" and self.source.is_streamed:
+            return self.collected().share(part, client)
         if self._inputs_error:
             raise ValueError(self._inputs_error)
         if not len(self.parts.indices(part)) and (part == "train" or not self.options.share(part)):
@@ -177,6 +187,8 @@ class Data:
         if self.clients:
             share.client = self.clients.index(client) if isinstance(client, str) else client
         share.datasets = self.source.datasets
+        if self.tests_first_items and os.environ.get(FLOORS):  # the hub asks a site for its caveats
+            record_effect(CaveatKind.FIRST_ITEMS_TESTED)
         share.is_stream = part == "train" and self.source.is_streamed
         return share
 
@@ -239,7 +251,11 @@ class Data:
         """Return the preprocessed samples and labels of the split `part`, for one client or for
         all clients.
         """
-        share = self.collected().share(part, client)
+        share = self.share(part, client)
+        if share.is_stream and not share.is_raw:
+            in_order = replace(self.options, shuffle=False, drop_last=False, prefetch=0)
+            x, y = zip(*StreamBatches(share, in_order, share.client, self.options.seed), strict=True)
+            return np.concatenate(x), np.concatenate(y)
         if not len(share):
             return np.empty((0, *self.schema.shape), np.float32), share.y
         return share.finish.pair(*share.read(np.arange(len(share))))
@@ -354,9 +370,11 @@ class Data:
         decisions: dict[str, Any] = {"schema": self.schema.to_dict(), "parts": self.parts.to_dict()}
         datasets = self.source.datasets
         if datasets is not None and (
-            datasets.workers().count or datasets.are_streams or not self.targets.are_whole
+            datasets.workers().count or datasets.of_streams or not self.targets.are_whole
         ):
             decisions[LOADS_AS_RELEASED] = False
+            if not datasets.restarts_each_pass:
+                decisions[RESTARTS_EACH_PASS] = False
         return decisions
 
     @property
@@ -372,6 +390,30 @@ class Data:
         """True if RoleML took validation or test samples out of the user's training data."""
         held_out = np.concatenate([self.parts.indices(part, None) for part in ("validation", "test")])
         return bool((self.source.parts[held_out] == PARTS.index("train")).any())
+
+    @property
+    def tests_first_items(self) -> bool:
+        """True if the samples for validation or test come from only the beginning of a stream."""
+        if not self.source.is_streamed:
+            return False
+        return self.holds_out_samples and any(each.are_first for each in self.source.datasets.of_streams)
+
+    @property
+    def needs_stored_streams(self) -> bool:
+        """True if the parts or the order of these data rest on streams that are stored whole."""
+        datasets = self.source.datasets
+        if datasets is None or datasets.are_streams or not datasets.of_streams:
+            return False
+        return self.options.shuffle or self.holds_out_samples
+
+    @property
+    def batch_notes(self) -> list[str]:
+        """A note for each part that does not keep the batch size of its loader."""
+        return [
+            f"the part {part!r} has the run's batch size, since its loader's batches of one fail or give a "
+            "constant loss; else give that loader a batch_size"
+            for part in self.rebatched_parts
+        ]
 
     def __deepcopy__(self, _: Any) -> Data:
         """Return this object itself instead of a copy."""
@@ -446,6 +488,7 @@ class Data:
                 "the numbers are of some items of each stream; an epoch reads a stream "
                 "to its end, so an endless one needs 'local_steps'"
             )
+        yield from self.batch_notes
         if not datasets.is_scanned:
             yield "with 'classes', the items are not scanned, so the run has no baseline"
         if datasets.has_sampler(self.indices("train")):
@@ -627,6 +670,11 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
     if "reader" in arguments:  # the cache must notice if the same name stands for new code
         arguments["reader"] = as_definition(arguments["reader"])
     stored_decisions = arguments.pop(STORED_DECISIONS, None)
+    in_steps = arguments.pop(IN_STEPS, False)
+    rebatched_parts = arguments.pop(REBATCHED_PARTS, ())
+    if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
+        arguments = {**vars(source.options), **arguments}
+        source = source._given
     decisions = _decode_stored_decisions(stored_decisions, source)
     if "schema" in decisions:
         arguments["schema"] = decisions["schema"]
@@ -644,23 +692,25 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         read_key = [token, reader_token, *(getattr(options, option) for option in _READ_OPTIONS)]
         if options.reader is not None or not _are_files(source):
             # a function is called for each client, and the division decides on scans and streams
-            read_key += [options.clients, divides_by_labels(options), divides_anew(options)]
+            read_key += [options.clients, divides_by_labels(options), divides_anew(options), in_steps]
         sources = [source, options.test, options.validation]
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
-        old_ways = {way: decisions.get(way, False) for way in ("trains_on_held_out", LOADS_AS_RELEASED)}
-        findings_key = [reader_token, options.reader, old_ways]
+        ways = ("trains_on_held_out", LOADS_AS_RELEASED, RESTARTS_EACH_PASS)
+        old_ways = {way: decisions.get(way, False) for way in ways}
+        findings_key = [reader_token, options.reader, old_ways, in_steps]
         findings = partial(_findings_cache.get, sources, findings_key, dict, anew=anew, known_as=known_as)
-        load = partial(open_source, source, options, findings=findings, **old_ways)
+        load = partial(open_source, source, options, findings=findings, in_steps=in_steps, **old_ways)
         samples = _source_cache.get(sources, [*read_key, old_ways], load, anew=anew, known_as=known_as)
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")
         data = _data_cache.get(
             samples, [division_key, stored_decisions], lambda: Data(name, samples, options, parts)
         )
-        if samples.is_streamed:
-            data._collect = partial(_collect_streams, source, options)
+        if samples.datasets is not None:
+            data._given = source
     data = copy.copy(data)
     data.options = options
+    data.rebatched_parts = tuple(rebatched_parts)
     return data
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import logging
-import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -474,7 +473,7 @@ def _read_with_secret_seeds(
     owner: object = None,
 ) -> Iterator[list[Any]]:
     """Read each batch with a secret seed. With a known one, a record would decide the numbers of the next."""
-    jobs = [Job(batch, secrets.token_hex()) for batch in index_batches]
+    jobs = (Job(batch, rng_state.secret_seed()) for batch in index_batches)
     return replace(workers, seeds_own_generators=True).map(read, jobs, owner=owner)
 
 

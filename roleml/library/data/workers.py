@@ -21,7 +21,7 @@ import threading
 import time
 import traceback
 import zlib
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -107,7 +107,7 @@ class Workers:
         return result
 
     def map(
-        self, read: Callable[[Any], Any], jobs: Sequence[Job], *, owner: object = None
+        self, read: Callable[[Any], Any], jobs: Iterable[Job], *, owner: object = None
     ) -> Generator[Any, None, None]:
         """Yield `read(job.argument)` for each job in order. The global generators stay as they are.
 
@@ -115,6 +115,10 @@ class Workers:
         unless they have an `owner`. They then wait for its next call, which must have the same `read`.
         """
         reading = _Reading(read, self)
+        if not self.count:
+            yield from map(reading.read_here, jobs)
+            return
+        jobs = list(jobs)
         loader = None if owner is None else idle_loaders.pop(owner, None)
         if loader is None:
             loader, results = self._start(reading, jobs, persist=owner is not None)

@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.experiments.outcome import Outcome
 from roleml.library.data.shown_warnings import not_warning
 from roleml.library.models.torch.settings import apply_torch_settings
@@ -77,6 +78,7 @@ def _run_experiment(setup: Setup, world: World, supervisor: Supervisor, control:
 
     record = _RealTimeRecord(setup.record, show if setup.shows_progress else None, supervisor)
     if experiment.seeded_noise:
+        rng_state.repeat_secret_seeds(f"{names}/seeds")
         record.tracker.warn(NO_PRIVACY)
         print(f"warning: {NO_PRIVACY}", file=sys.stderr)  # noqa: T201  # no level of the log may hide it
     with not_warning(setup.told):
