@@ -17,7 +17,7 @@ from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.decisions import DECISIONS, Decisions
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.recorded_options import are_same_options, short_options
-from roleml.library.data.options import IN_STEPS, STORED_DECISIONS
+from roleml.library.data.options import IN_STEPS, REBATCHED_PARTS, STORED_DECISIONS
 from roleml.runs.compare.differences import differing_settings
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
@@ -222,7 +222,7 @@ def _refuse_rounds_beyond_budget(saved: Saved, current: Saved, folder: Path) -> 
 def _without_decisions(config: Any) -> Any:
     """Return a configuration without the stored schema and split of its datasets, for comparing settings."""
     if type(config) is dict:
-        derived = (STORED_DECISIONS, IN_STEPS)
+        derived = (STORED_DECISIONS, IN_STEPS, REBATCHED_PARTS)
         return {key: _without_decisions(value) for key, value in config.items() if key not in derived}
     if type(config) is list:
         return list(map(_without_decisions, config))

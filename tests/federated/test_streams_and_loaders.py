@@ -16,11 +16,14 @@ from torch.utils.data import DataLoader, Subset, TensorDataset, get_worker_info
 
 from roleml import federated
 from roleml.core.actor import rng_state
+from roleml.experiments.short_form.decisions import Decisions
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
 from roleml.library.caveats import CaveatKind
 from roleml.library.data import loading, stored_items, stream_batches
 from roleml.library.data.data import read
+from roleml.library.data.decisions import RESTARTS_EACH_PASS, decisions_as_text
+from roleml.library.data.options import STORED_DECISIONS
 from tests.federated.test_data_on_disk import (
     Made,
     Stream,
@@ -138,6 +141,19 @@ def test_a_score_of_the_first_items_has_a_caveat(limits, options, has_caveat, mo
         monkeypatch.setattr(stored_items, name, limit)
     run = train(net(), [Stream(lambda: range(300))], rounds=1, **options)
     assert (CaveatKind.FIRST_ITEMS_TESTED in [each.kind for each in run.caveats]) == has_caveat
+
+
+def test_a_run_that_began_to_read_its_stream_in_each_pass_continues_so():
+    streams = [Stream(lambda: range(300))]
+    earlier = {STORED_DECISIONS: decisions_as_text({RESTARTS_EACH_PASS: True})}
+    expected = read(streams, **earlier)
+    stored = Decisions(data=expected.decisions, checksum=expected.checksum, seed=0)
+    for source in (streams, read(streams)):
+        continued = read(**stored.applied_to({"source": source}))
+        assert max(numbers_in(continued.batches("test"))) < 256
+        assert numbers_in(continued.batches()) == sorted(numbers_in(expected.batches()))
+    with pytest.raises(ValueError, match="began to read its stream in each pass"):
+        read(streams).batches().load_state_dict(expected.batches().state_dict())
 
 
 def test_local_steps_do_not_look_for_the_end_of_a_stream():

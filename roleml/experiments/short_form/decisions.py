@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -72,6 +72,8 @@ class Decisions:
     seed: int | None = None
     #: True if version 5c1518a has begun the run. Its decisions about the data have to be found again.
     has_first_guesses: bool = False
+    #: True if the run began before 2fab5f2, and so gave its own batch size to the loaders for tests
+    rebatched_all_tests: bool = field(default=False, compare=False)
 
     #: True if these come from a sample, a stored model or a survey, and replace a look at the sites' data
     is_for_sites: bool = False
@@ -133,7 +135,7 @@ class Decisions:
         if not (folder / DECISIONS).exists():
             arguments = _guessed_model_arguments(Description.of_handwritten(saved.given))
             return Decisions(model_arguments=arguments, seed=seed)
-        return _read_file(folder / DECISIONS)
+        return replace(_read_file(folder / DECISIONS), rebatched_all_tests=saved.options is None)
 
     @staticmethod
     def of_first_sweep() -> Decisions:

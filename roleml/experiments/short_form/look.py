@@ -11,6 +11,7 @@ from typing import Any
 from roleml.experiments.short_form.architecture import architecture_of
 from roleml.experiments.short_form.batch_format import adapt_data_to_model
 from roleml.experiments.short_form.decisions import Decisions
+from roleml.experiments.short_form.held_out_batches import with_held_out_batch_sizes
 from roleml.experiments.short_form.methods import method_of, record_options, refuse_unused_training_options
 from roleml.experiments.short_form.models import build_once, rehearsed_model
 from roleml.experiments.short_form.options import run_section
@@ -34,7 +35,9 @@ def choose_batches(plan: Plan, decisions: Decisions, *, tries: bool) -> Plan:
     if decisions.assumed is not None:
         continued = plan.continuing(decisions)
         if continued is not plan:
-            return continued
+            return (
+                with_held_out_batch_sizes(continued) if tries and decisions.rebatched_all_tests else continued
+            )
     try:
         guessed = adapt_data_to_model(plan) if tries else plan
     except ValueError:  # today's rules may refuse the data with which a resumed run began
