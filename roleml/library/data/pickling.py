@@ -85,9 +85,11 @@ class _SharingPickler(_ItemPickler):
             return None
         if value.nbytes < self._shared_from_bytes:
             return None
+        shared = value.detach()
+        if shared.untyped_storage().nbytes() > shared.nbytes:  # it may be a view of a whole dataset
+            shared = shared.clone()
         try:
-            # a tensor in a dataset's cache must not keep shared memory itself
-            shared = value.detach() if value.is_shared() else value.detach().clone().share_memory_()
+            shared.share_memory_()
         except RuntimeError:
             self.lacks_room = True
             return None
