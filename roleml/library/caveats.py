@@ -24,6 +24,7 @@ class CaveatKind(str, Enum):
     CLASSES_NOT_TESTED = "classes-not-tested"
     COLUMNS_LEFT_OUT = "columns-left-out"
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
+    FIRST_ITEMS_TESTED = "first-items-tested"
     SITES_NOT_TESTED = "sites-not-tested"
     SMALL_TOTALS_HIDDEN = "small-totals-hidden"
     R2_OF_ALL_PIXELS = "r2-of-all-pixels"
@@ -115,6 +116,10 @@ _TEXTS = {
     CaveatKind.MAY_TEST_ON_TRAINED_ROWS: (
         "these data or their parts differ from those of 'start_from', so its model may have been trained on "
         "the test part; for an honest score, use a 'test' that no run has trained on"
+    ),
+    CaveatKind.FIRST_ITEMS_TESTED: (
+        "the scores rest on the first items of a stream, which may differ from its later ones; pass separate "
+        "data as 'validation' and 'test'"
     ),
     CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
 }

@@ -75,6 +75,10 @@ class Framework:
         """Tell whether the wrapper may get a model that was built outside of it: see `Instance`."""
         return True
 
+    def scratch_model(self, trial: Trial, arguments: Arguments) -> Any:
+        """Return a wrapper that a trial may change, or None if the framework has none."""
+        return None
+
     def stand_in(self, trial: Trial, arguments: Arguments) -> Any:
         """Return a wrapper for a test before the run, if the run's own model would copy itself for that."""
         return None
