@@ -85,6 +85,7 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
     if "batch_size" in earlier_options or not options.get("raw"):  # else it is that of the user's loader
         not_inherited.append("batch_size")
     options = {name: value for name, value in options.items() if name not in not_inherited}
+    options |= stored.read_arguments(REBATCHED_PARTS)
     return SampleFormat(stored.schema, options, module_arguments)
 
 

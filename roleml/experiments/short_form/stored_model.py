@@ -81,10 +81,14 @@ class StoredModel:
             return {name: options[name] for name in OF_FILES if name in options} | self._tree_columns()
         if "transforms" not in given:
             refuse_own_transforms(options.get("transforms"))
-        if (self.folder / CONFIG).exists():  # a predictor needs no labels, so only this file describes them
-            reading = Description.of_handwritten(load_yaml(self.folder / CONFIG)).data or {}
-            options |= {name: reading[name] for name in ("target", "ignore_index") if name in reading}
-        return options
+        return options | self.read_arguments("target", "ignore_index")  # a predictor needs no labels
+
+    def read_arguments(self, *names: str) -> dict[str, Any]:
+        """Return those of these arguments of `read` that the configuration of the model's run has."""
+        if not (self.folder / CONFIG).exists():
+            return {}
+        reading = Description.of_handwritten(load_yaml(self.folder / CONFIG)).data or {}
+        return {name: reading[name] for name in names if name in reading}
 
     def _tree_columns(self) -> dict[str, Any]:
         """Return the data options that select the columns of boosted trees, with their types."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,6 @@ from typing import Any
 from roleml.core.role.base import Role
 from roleml.hub.common.messages import Assignment
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.floors import has_effect
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text
@@ -29,12 +28,21 @@ def caveats_of_testers(roles: Iterable[Role]) -> list[Caveat]:
     return [caveat for tester in _testers_among(roles) for caveat in tester.data_caveats()]
 
 
-def caveats_of_site(roles: Iterable[Role]) -> list[Caveat]:
+def caveats_of_site(roles: Collection[Role]) -> list[Caveat]:
     """Return the caveats that follow from the data of a site with these roles."""
     caveats = caveats_of_testers(roles)
-    if has_effect(CaveatKind.FIRST_ITEMS_TESTED):
+    if any(map(_tests_first_items, roles)):
         caveats.append(Caveat(CaveatKind.FIRST_ITEMS_TESTED))
     return caveats
+
+
+def _tests_first_items(role: Any) -> bool:
+    """Return True if a role trains on a stream whose first items are its validation or test part."""
+    if not getattr(getattr(role, "dataset", None), "implemented", False):
+        return False
+    batches = role.dataset()
+    is_stream = is_instance_by_name(batches, "roleml.library.data.stream_batches", "StreamBatches")
+    return is_stream and bool(batches.dataset.data.tests_first_items)
 
 
 def _testers_among(roles: Iterable[Role]) -> list[Any]:

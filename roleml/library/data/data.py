@@ -20,7 +20,6 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
-from roleml.library.caveats import CaveatKind
 from roleml.library.data.cache import Cache
 from roleml.library.data.decisions import (
     LOADS_AS_RELEASED,
@@ -58,7 +57,7 @@ from roleml.library.data.tables.source import TableSource
 from roleml.library.data.target_counts import is_large_image
 from roleml.library.data.targets import Targets
 from roleml.library.data.workers import Job
-from roleml.library.floors import FLOORS, floors, record_effect
+from roleml.library.floors import floors
 from roleml.library.models.arrays import as_array
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -187,8 +186,6 @@ class Data:
         if self.clients:
             share.client = self.clients.index(client) if isinstance(client, str) else client
         share.datasets = self.source.datasets
-        if self.tests_first_items and os.environ.get(FLOORS):  # the hub asks a site for its caveats
-            record_effect(CaveatKind.FIRST_ITEMS_TESTED)
         share.is_stream = part == "train" and self.source.is_streamed
         return share
 
