@@ -120,7 +120,7 @@ ACCEPTED += [
     ),
     Accepted(
         ["test-loader/no-batch-size"],
-        ["result/*loss*", "rounds/*loss", "roles", "roles/*/rebatched_parts*"],
+        ["result/*loss*", "rounds/*loss", "roles", "roles/*/rebatched_parts*", "needs/batch sizes of tests"],
         _OF_LOADERS + "test_a_test_loader_keeps_its_size_unless_batches_of_one_are_useless",
     ),
 ]

@@ -179,6 +179,8 @@ class Draft:
             files, arrays = self._source_files(config, attachments.objects, experiment.sources, script)
             weights = attachments.weights | arrays
             needs = needed_features(config, experiment.short, has_weights=bool(weights))
+            if is_generated and experiment.description.needs_stored_streams:
+                needs.append("stored streams")
 
         # 2. Describe the run for the hub and the sites.
         config, must_apply = _split_off_must_apply(config)
