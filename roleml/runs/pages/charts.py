@@ -40,6 +40,8 @@ class Curve:
     bands: Mapping[str, tuple[Points, Points]] = field(default_factory=dict)
     #: the number of values that are not drawn, such as NaN
     left_out: int = 0
+    #: True if these values are scores that a hub has hidden
+    hides: bool = False
 
 
 class Axis:
@@ -111,7 +113,8 @@ def curve(data: Curve, chosen: float | None = None) -> str:
         f'<li><i class="{css_class}"></i>{text(name)}</li>' for name, css_class in css_classes.items()
     )
     if data.left_out:
-        legend += f'<li class="bad">{counted(data.left_out, "value")} not finite</li>'
+        reason = "hidden" if data.hides else "not finite"
+        legend += f'<li class="bad">{counted(data.left_out, "value")} {reason}</li>'
     return (
         f'<figure class="chart"><figcaption><span>{text(data.role)} <b>{text(data.name)}</b></span>{last}'
         f'</figcaption><div class="plot" data-range="{x.low} {x.high} {y.low} {y.high}">'

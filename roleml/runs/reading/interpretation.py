@@ -44,13 +44,13 @@ class Interpretation:
         last = self._last_step()
         testers = self.digest.testers_at(chosen_round)
         worst_clients = {metric: self._name_of(actor) for metric, actor in testers.worst.items()}
-        scores = Scores.of(returned, worst_clients)
+        scores = Scores.of(returned, worst_clients, self.notes.caveats)
         classes = self.notes.classes
         by_client = {}
         if self._option("test_only"):
             classes = returned.get("classes") or classes
             for name, own in mapping_at(returned, "by_client").items():
-                by_client[name] = None if own is None else Scores.of(own)
+                by_client[name] = None if own is None else Scores.of(own, caveats=self.notes.caveats)
         metrics = [value_at(role, "options", "metric") for role in self._leading_roles()]
         metric = next(filter(None, metrics), None)
         caveats = self._caveats(scores, classes, testers.missing)
@@ -59,7 +59,9 @@ class Interpretation:
         return RunResult(
             chosen_round=chosen_round,
             scores=scores,
-            logged=Scores.of(self._logged_values(returned, chosen_round, last), worst_clients),
+            logged=Scores.of(
+                self._logged_values(returned, chosen_round, last), worst_clients, self.notes.caveats
+            ),
             last_step=None if last is None else last.number,
             by_client=by_client,
             classes=classes,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -16,6 +17,7 @@ from roleml.runs.log_times import log_time
 from roleml.runs.pages.charts import curve, number, table, text
 from roleml.runs.pages.frame import POLICY, html_document, live_part
 from roleml.runs.reading.reader import Curve, Reader, Run, in_order
+from roleml.runs.reading.scores import HIDDEN, is_hidden
 from roleml.runs.report.architecture import architecture_html
 from roleml.runs.report.charts import MOST_BARS, MOST_ROWS, log_button, timeline
 from roleml.runs.report.result import result_of
@@ -116,7 +118,11 @@ def _curves_html(run: Run, chosen: int | None) -> str:
 
     Metrics that are constant or never finite only get a note.
     """
-    curves = [metric for metric in run.curves() if metric.name not in TOTALS]
+    curves = [
+        replace(metric, hides=is_hidden(metric.name, math.nan, run.notes.caveats))
+        for metric in run.curves()
+        if metric.name not in TOTALS
+    ]
     constant = {
         f"{metric.role} {metric.name}": metric.constant for metric in curves if metric.constant is not None
     }
@@ -129,9 +135,9 @@ def _curves_html(run: Run, chosen: int | None) -> str:
         for metric in ordered[:MOST_CURVES]
     )
     notes = [f"{text(name)} was always {number(value)}." for name, value in constant.items()]
-    notes += [
-        text(f"{metric.role} {metric.name} was never finite.") for metric in curves if not metric.series
-    ]
+    for metric in (metric for metric in curves if not metric.series):
+        state = HIDDEN if metric.hides else "never finite"
+        notes.append(text(f"{metric.role} {metric.name} was {state}."))
     omitted = len(ordered) - MOST_CURVES
     if omitted > 0:
         notes.append(f"{omitted} more metrics are in the record.")

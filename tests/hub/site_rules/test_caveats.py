@@ -139,7 +139,7 @@ def write_few_ill_patients(sites: Sites) -> None:
 @pytest.mark.check
 def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: Any) -> None:
     write_few_ill_patients(sites)
-    seen = sites.run(run_of(scores=["confusion", "per_class", "auc"], metric="f1"), SAFE_RULES)
+    seen = sites.run(run_of(scores=["confusion", "per_class", "auc"], metric="f1", rounds=2), SAFE_RULES)
     assert Caveat(CaveatKind.SMALL_TOTALS_HIDDEN) in caveats_of(seen, sites)
     assert "of the classes" not in str(seen.sent)
     entries = [entry.values for entry in RecordReader(seen.folder / RECORD).new()]
@@ -147,6 +147,12 @@ def test_a_small_total_is_hidden_in_all_scores_by_class(sites: Sites, run_of: An
     by_class = [value for name, value in scores if name.endswith(("confusion", "per_class", "auc", "f1"))]
     assert by_class
     assert all(value is None or math.isnan(float(value)) for value in by_class)
+    run = Reader(seen.folder).read()
+    assert "test_f1 hidden" in dict(summary_lines(run))["result"]
+    report = write_page(run, sites.folder / "report.html").read_text()
+    assert "<b>hidden</b>" in report
+    assert "<b>nan</b>" not in report
+    assert "val_f1 was hidden" in report
 
 
 @pytest.mark.parametrize(
