@@ -28,6 +28,11 @@ class Accepted:
 #: A new release empties this list.
 ACCEPTED: list[Accepted] = [
     Accepted(
+        runs=["data/images-as-targets"],
+        values=["rounds/*/val_r2", "result/*_r2*"],
+        test="tests/federated/test_image_r2.py::test_a_simulation_gives_the_r2_of_scikit_learn",
+    ),
+    Accepted(
         runs=["model/logistic", "resumed/logistic"],
         values=["model.npz/*", "rounds/*/val_loss", "result/*loss*", "result/round"],
         test="tests/federated/test_solver.py::test_a_solver_runs_the_given_rounds_and_returns_the_last",
