@@ -362,7 +362,7 @@ class Hub(Role, Runnable):
             runs = [run_view(schedule, each, now) for each in visible.values()]
             invited = [name for name in admitted if name not in schedule.members]
             devices = device_views(schedule, visible, now, user)
-            return asdict(Overview(user, runs, devices, invited, stores_caveats=True))
+            return asdict(Overview(user, runs, devices, invited, stores_caveats=True, knows_rare_values=True))
 
     @Service(expand=True)
     def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:

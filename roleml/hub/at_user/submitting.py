@@ -105,12 +105,15 @@ class Preparation:
 
     def _add_caveats_for_earlier_hub(self, client: HubClient, submission: Submission) -> None:
         """If the hub will not find a run's caveats, add all that the published rules leave possible."""
-        if client.overview().stores_caveats:
+        hub = client.overview()
+        if hub.stores_caveats and hub.knows_rare_values:
             return
         study = submission.study
         sites = [site.name for site in _matching_sites(client, self._draft) if site.min_count > 1]
-        of_rules = [*rare_row_caveats(study, dict.fromkeys(sites)), *rare_value_caveats(study, sites)]
-        for caveat in (*of_rules, *trained_row_caveats(study, {})):
+        caveats = []
+        if not hub.stores_caveats:
+            caveats = [*rare_row_caveats(study, dict.fromkeys(sites)), *trained_row_caveats(study, {})]
+        for caveat in (*caveats, *rare_value_caveats(study, sites)):
             self._notes.add_caveat(caveat)
 
     def _with_schema_of_sites(self, client: HubClient) -> Submission | None:

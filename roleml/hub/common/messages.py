@@ -214,6 +214,8 @@ class Overview:
     invited: list[str] = field(default_factory=list)
     #: False for a hub of an earlier release, whose runs do not store the caveats of their sites
     stores_caveats: bool = False
+    #: False for a hub whose runs lack the caveat that sites replace rare values
+    knows_rare_values: bool = False
 
     @property
     def all_devices(self) -> list[DeviceView]:

@@ -28,11 +28,11 @@ def checked(folder: Path, notes: ShownNotes | None = None, **options: Any) -> Pr
     return preparation
 
 
-def hub_without_queue(refusal: str = "", *, stores_caveats: bool = True) -> Any:
+def hub_without_queue(refusal: str = "", *, stores_caveats: bool = True, is_current: bool = True) -> Any:
     """Return the client of a hub that has one strict site, and to which nothing can be submitted."""
     rules = SiteDescription(rules={"min_count": 5, "requires": ["secure-sum"]})
     sites = [DeviceView("north", "free", min_count=5, site=rules)]
-    overview = Overview("alice", devices=sites, stores_caveats=stores_caveats)
+    overview = Overview("alice", devices=sites, stores_caveats=stores_caveats, knows_rare_values=is_current)
     return SimpleNamespace(overview=lambda: overview, get_refusal=lambda _: refusal)
 
 
@@ -78,8 +78,10 @@ def test_no_site_is_asked_if_the_hub_would_refuse(tmp_path: Path) -> None:
         checked(tmp_path).complete(hub_without_queue("only signed runs"))
 
 
-@pytest.mark.parametrize("is_earlier", [True, False])
-def test_the_submitter_derives_the_caveat_for_an_earlier_hub(tmp_path: Path, is_earlier: bool) -> None:
+@pytest.mark.parametrize("releases_ago", [0, 1, 2])
+def test_the_submitter_derives_the_caveat_for_an_earlier_hub(tmp_path: Path, releases_ago: int) -> None:
     notes = ShownNotes(print)
-    checked(tmp_path, notes, schema=schema()).complete(hub_without_queue(stores_caveats=not is_earlier))
-    assert notes.caveats == [Caveat(CaveatKind.RARE_ROWS_MAY_BE_MISSING, sites=("north",))] * is_earlier
+    hub = hub_without_queue(stores_caveats=releases_ago < 2, is_current=not releases_ago)
+    checked(tmp_path, notes, schema=schema()).complete(hub)
+    kinds = [CaveatKind.RARE_VALUES_MAY_BE_REPLACED, CaveatKind.RARE_ROWS_MAY_BE_MISSING][:releases_ago]
+    assert set(notes.caveats) == {Caveat(kind, sites=("north",)) for kind in kinds}
