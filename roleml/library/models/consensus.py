@@ -38,7 +38,7 @@ _STANDARD_ERRORS = 0.05
 _RESIDUALS = 0.05
 #: Without scales, a step must also be below this share of each weight. Least squares need a smaller one,
 #: since their weights tell nothing about the size of their inputs.
-_UNSCALED_STEP = 1e-6
+_UNSCALED_STEP = 1e-7
 _UNSCALED_SQUARES_STEP = 1e-9
 #: Without scales, a weight below this share of the largest may belong to an input with huge values.
 _TINY_WEIGHT = 1e-3
