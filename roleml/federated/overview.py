@@ -41,13 +41,13 @@ from roleml.library.frameworks.trial import Trial
 from roleml.library.models.arrays import leaves
 from roleml.library.models.device_facts import device_lines
 from roleml.library.models.entries import Entries
+from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.solver import UNTIL_CONVERGED
 from roleml.library.scoring.tally import Tally
 from roleml.library.trees.forest import Forest
 from roleml.library.updates.pipeline import read_steps

@@ -43,9 +43,10 @@ from roleml.library.architectures import ClientNames, Setup
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
+from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import is_on_demand, needs_function
-from roleml.library.rounds.solver import MOST_ROUNDS, UNTIL_CONVERGED
+from roleml.library.rounds.solver import MOST_ROUNDS
 from roleml.library.rounds.stopping import require_known_direction
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN

@@ -18,11 +18,12 @@ from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.estimator_options import (
+    FOR_ALL_ROUNDS,
+    UNTIL_CONVERGED,
     changed_options,
     has_sklearn_options,
     options_for_predicting,
 )
-from roleml.library.rounds.solver import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 from roleml.shared.named import as_named, as_plain, with_objects

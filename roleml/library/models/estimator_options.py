@@ -1,4 +1,4 @@
-"""The options of an estimator, in a form that other versions of scikit-learn understand."""
+"""The options of an estimator, in a form that other versions of scikit-learn and RoleML understand."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+#: The values of `corrects` in `Consensus` that make the rounds a solver. Earlier sites read them as True.
+FOR_ALL_ROUNDS = "for all rounds"
+UNTIL_CONVERGED = "until converged"
 #: the options of linear models and perceptrons on which predictions, or the shapes of weights, depend
 _FOR_PREDICTING = "activation fit_intercept hidden_layer_sizes link loss multi_class power".split()
 #: scikit-learn's default for an option that it is about to remove

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.library.caveats import CaveatKind
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Stage
@@ -14,9 +15,6 @@ from roleml.library.updates.step import Stage
 if TYPE_CHECKING:
     from roleml.library.models.estimators import EstimatorModel
 
-#: The values of `corrects` in `Consensus` that make the rounds a solver. Earlier sites read them as True.
-FOR_ALL_ROUNDS = "for all rounds"
-UNTIL_CONVERGED = "until converged"
 #: the limit of a solver's rounds, unless the user sets one
 MOST_ROUNDS = 500
 #: The weights may oscillate, so a single small step proves nothing.
