@@ -93,6 +93,13 @@ relationships:
   server: [server/server]
   server: [server2/server]
 """,
+    "peers.yaml": """\
+profiles:
+  - name: a
+    roles: {peer: tests.start_orders.Peer}
+    relationships: {other: [b/peer]}
+  - {name: b, roles: {peer: tests.start_orders.Peer}}
+""",
     "models.yaml": """
 profiles: [{name: client, count: 1000}]
 roles:

@@ -212,7 +212,8 @@ def test_the_pages_of_check_show_its_actual_findings(tmp_path: Path, monkeypatch
     shown = set()
     for name, text in CHECKED.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
-        for severity, problem in check_file(name).sorted():
+        findings = check_file(name)
+        for severity, problem in [*findings.sorted(), *(("note", note) for note in findings.notes)]:
             where, what = str(problem.mark), str(problem).removeprefix(f"{problem.mark}: ")
             if f"```text\n{where}: {severity}: {what} [{problem.code}]\n```" in page(problem.code):
                 shown.add(problem.code)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.filters import Filters, Stamps
-from roleml.messaging.transport import Absence, Presence, Receiver, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 
 
 class DisabledTransport(Transport):
@@ -41,6 +41,10 @@ class DisabledTransport(Transport):
     def watch(self, actor: str) -> None: ...
     def unwatch(self, actor: str) -> None: ...
     def announce(self, state: Presence) -> None: ...
+
+    def follow(self, source: Address, channel: str, stream: int | None) -> None: ...
+    def is_awaited(self, roll_call: RollCall) -> bool:
+        return False
 
     def is_dormant(self, address: Address) -> bool:
         return False
