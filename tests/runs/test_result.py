@@ -104,7 +104,7 @@ def test_a_continued_model_with_another_test_part_has_a_caveat(caplog):
     first = train()
     assert train(start_from=first).caveats == []
     caveat = Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)
-    assert train(start_from=first, test=0.4).caveats == [caveat]
+    assert train(start_from=first, test=0.4, metric="loss").caveats == [caveat]
     assert caplog.messages.count(str(caveat)) == 1
 
 
