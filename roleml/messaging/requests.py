@@ -8,6 +8,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.messaging.cancellation import Cancellation, current_cancellation
@@ -80,7 +81,7 @@ class Pending:
         self.returned = False
         #: true if it failed only because the sender no longer waits for it
         self.forsaken = False
-        #: true if it was sent before the sender knew that its target had restarted without its state
+        #: true if it may depend on calls whose effects were lost in a restart of its target
         self.spans_restart = False
         #: the task whose handler sent it, if any; this request is cancelled with it
         self.caller = current_cancellation.get() if kind is not Kind.CONTROL else None
@@ -225,6 +226,26 @@ class Pending:
             deadline.report(logger, "waiting for %s, %s", self, _PHASES[self._state])
 
 
+@dataclass(slots=True)
+class _Callee:
+    """The process of a called role, and the services that may have prepared its tasks."""
+
+    mark: int
+    #: the services that were called before its first task
+    preparation: set[str] = field(default_factory=set)
+    #: the same for the process before it, if its state was lost
+    lost_preparation: set[str] = field(default_factory=set)
+    has_taken_task: bool = False
+
+    def record(self, request: Pending) -> None:
+        """Note a request up to the first task, which is flagged unless its preparation was repeated."""
+        if request.kind is Kind.TASK:
+            self.has_taken_task = True
+            request.spans_restart |= not self.lost_preparation <= self.preparation
+        else:
+            self.preparation.add(request.channel)
+
+
 class Requests:
     """Requests awaiting a reply, by id. Whoever removes one completes it, so this happens once."""
 
@@ -235,8 +256,8 @@ class Requests:
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
         self._kept: dict[tuple[Address, Address], Pending] = {}
-        #: by target: the process mark of its last answer
-        self._process_marks: dict[Address, int] = {}
+        #: by target: the process of its last answer
+        self._process_marks: dict[Address, _Callee] = {}
 
     def all(self) -> list[Pending]:
         """Return all of them, the oldest first."""
@@ -290,8 +311,12 @@ class Requests:
             if pending is None or pending.target[0] != answer.source[0]:
                 return None
             mark = answer.sequence
-            if mark and mark != self._process_marks.get(pending.target):
-                self._record_process(pending.target, mark)
+            if mark:
+                callee = self._process_marks.get(pending.target)
+                if callee is None or callee.mark != mark:
+                    callee = self._record_process(pending.target, mark)
+                if not callee.has_taken_task:
+                    callee.record(pending)
             if answer.kind is Kind.RESULT:
                 del self._pending[answer.id]
             if self._kept:
@@ -306,16 +331,19 @@ class Requests:
             )
         return pending
 
-    def _record_process(self, target: Address, mark: int) -> None:
+    def _record_process(self, target: Address, mark: int) -> _Callee:
         """Record the new process mark of a target, and flag the requests that were meant for the old one."""
-        has_restarted = self._process_marks.pop(target, None) is not None
-        if has_restarted and mark != RESTORED:
+        old = self._process_marks.pop(target, None)
+        new = _Callee(mark)
+        if old is not None and mark != RESTORED:
+            new.lost_preparation = old.preparation | old.lost_preparation
             for pending in self._pending.values():
                 if pending.target == target:
                     pending.spans_restart = True
-        self._process_marks[target] = mark
+        self._process_marks[target] = new
         if len(self._process_marks) > MOST_MARKS:
             del self._process_marks[next(iter(self._process_marks))]
+        return new
 
     def returned(self, request_id: str) -> bool:
         """Record that the request was returned. Return false if it is not in the table."""

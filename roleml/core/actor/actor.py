@@ -368,6 +368,7 @@ class BaseActor:
         wait = MemberWait(timeout_s, list(map(as_instance, others)))
         if deployed:
             self._parts.starting.deployed = wait
+            self._parts.starting.seen.clear()
         else:
             self._parts.starting.configured = wait
 

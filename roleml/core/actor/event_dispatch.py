@@ -139,6 +139,8 @@ class EventDispatch:
         self._threads: dict[str, BoundedThreads] = {}
         #: by role: the size of its backlog at the last warning
         self._warned: dict[str, int] = {}
+        #: the roles with handlers that take one event at a time, whose backlog is about to be looked at
+        self._due_for_look: set[str] = set()
 
     def add_role(self, name: str) -> None:
         self._controls[name] = self._statuses.ctrl(name)
@@ -164,6 +166,17 @@ class EventDispatch:
                 return
             threads = self._threads_of(name)
         self._mailbox.executor.submit(key, job, run=threads.submit)
+
+    def watch_backlog(self, name: str) -> None:
+        """Look at a role's backlog soon. A handler that takes one event at a time never fills its threads."""
+
+        def look() -> None:
+            self._due_for_look.discard(name)
+            self._warn_of_backlog(name, above=LIMIT)
+
+        if name not in self._due_for_look:
+            self._due_for_look.add(name)
+            shared_clock().after(FULL_S, look)
 
     def is_behind(self, name: str) -> bool:
         """Tell whether events wait because all threads of a role are in use, or for their turn."""
@@ -203,9 +216,9 @@ class EventDispatch:
             threads = self._threads[name] = BoundedThreads(shared_pool(), shared_clock().after, warn)
         return threads
 
-    def _warn_of_backlog(self, name: str) -> None:
+    def _warn_of_backlog(self, name: str, above: int = 0) -> None:
         jobs = [job for job in self.backlog() if job.role == name]
-        if len(jobs) > GROWTH * self._warned.get(name, 0):
+        if len(jobs) > max(above, GROWTH * self._warned.get(name, 0)):
             self._warned[name] = len(jobs)
             with self._ctx.activate():
                 logger.warning(

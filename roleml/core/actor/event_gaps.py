@@ -69,6 +69,8 @@ class Position:
         self.is_filtered = False
         self._is_accepted = False
         self._was_interrupted = False
+        #: true from an outage of this actor until the stream has told how far it has got
+        self._is_in_doubt = False
         #: the number of the latest event; events may overtake the answer to a subscription
         self._newest = 0
 
@@ -82,12 +84,19 @@ class Position:
             self.last = sequence
         return 0 if self.is_filtered else missing
 
-    def interrupt(self) -> None:
-        """Record that the source is absent or lost, although a subscription wants its events."""
+    def doubt(self) -> None:
+        """Record that this actor was disconnected."""
+        with self._lock:
+            self._is_in_doubt = self._is_accepted
+
+    def interrupt(self) -> Gap:
+        """Record that the source is absent or lost. After an outage, its last events may be missing."""
         with self._lock:
             self._is_accepted = False
             self._was_interrupted = True
             self._newest = 0
+            was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
+        return POSSIBLE_GAP if was_in_doubt else Gap()
 
     def accept(self, stream: int, emitted: int, last_before: int, while_away: Gap) -> Gap:
         """Record that a stream has accepted the subscription after `emitted` events. Return the missed ones.
@@ -97,12 +106,13 @@ class Position:
             while_away: the events that this actor has missed before its process began.
         """
         with self._lock:
+            was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
             # All streams of an earlier release have the number 0.
             is_same_stream = stream == self.stream and (stream != 0 or emitted >= last_before)
             if self._is_accepted and is_same_stream:
                 return Gap()
             if self._is_accepted:  # the binding has outlived a killed source, so some may have arrived
-                gap = POSSIBLE_GAP if emitted else Gap()
+                gap = POSSIBLE_GAP if emitted or was_in_doubt else Gap()
             elif is_same_stream:
                 gap = Gap(emitted - self.last, Certainty.EXACT if stream else Certainty.AT_LEAST)
             else:

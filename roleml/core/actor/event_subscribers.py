@@ -110,6 +110,8 @@ class Events:
         if origin[0][0] != self._mailbox.name and (missing := inlet.position.arrive(sequence)):
             self._mailbox.executor.submit(("missed",), lambda _: self.losses.report(inlet, Gap(missing)))
         for each in inlet.all():
+            if each.one_at_a_time:
+                self._event_dispatch.watch_backlog(each.subscriber)
             job = partial(self._handle, inlet, each, sequence, read, purpose)
             self._event_dispatch.schedule(
                 each.subscriber, origin[0], EventJob(each.subscriber, origin[1], job, each.one_at_a_time)
@@ -365,6 +367,7 @@ class Events:
         """End the subscriptions to a channel of the sender, because its role has ended."""
         inlet = self._inlets.find(ChannelID(RoleInstanceID(*request.source), request.content))
         if inlet is not None:
+            logger.info("the subscriptions to %s have ended with its role", inlet.origin)
             self._lose(inlet, discontinued=True)
 
     def forget_actor(self, actor: str) -> None:
@@ -374,10 +377,10 @@ class Events:
             self._lose(inlet)
 
     def _lose(self, inlet: Inlet, *, discontinued: bool = False) -> None:
+        self.losses.report(inlet, inlet.position.interrupt())
         with inlet.gate:
             inlet.registered, inlet.discontinued = False, discontinued
             self._mailbox.transport.unsubscribe(*inlet.origin)
-            inlet.position.interrupt()
             inlet.lose()
             self._end(inlet, ())
 
@@ -389,6 +392,8 @@ class Events:
         """
         self.losses.report_return(actor, self._inlets)
         everywhere = actor == self._ctx.profile.name and not role
+        for inlet in self._inlets.all() if everywhere else ():
+            inlet.position.doubt()
         for inlet in self._inlets.all() if everywhere else self._inlets.of(actor):
             if inlet.discontinued or role not in ("", inlet.origin.source.instance_name):
                 continue

@@ -20,11 +20,7 @@ MOST_ENDED = 1000
 
 
 class MissedEvents:
-    """The reporter of missed events, and of subscriptions that have ended with their source.
-
-    A role with ``tolerates_missed_events = True`` gets no warnings. One with ``needs_first_events = False``
-    does not hold up its sources.
-    """
+    """The reporter of missed events, and of subscriptions that have ended with their source."""
 
     def __init__(self, ctx: Context, roles: Mapping[str, Role]) -> None:
         self._ctx = ctx
@@ -45,14 +41,14 @@ class MissedEvents:
 
     def _needs_all_events(self, name: str) -> bool:
         role = self._roles.get(name)
-        return role is not None and not getattr(role, "tolerates_missed_events", False)
+        return role is not None and not role.tolerates_missed_events
 
     def needs_first_events(self, inlet: Inlet) -> bool:
         """Return True if the source of a channel has to wait for this actor before its first event."""
         if inlet.discontinued or inlet.origin.is_status:
             return False
         roles = (self._roles.get(each.subscriber) for each in inlet.all() if each.tag)
-        return any(getattr(role, "needs_first_events", True) for role in roles)
+        return any(role.needs_first_events for role in roles if role is not None)
 
     def report(self, inlet: Inlet, gap: Gap) -> None:
         """Warn each role that has subscribed to a channel of a gap, unless that is empty, and count it."""

@@ -155,6 +155,7 @@ def wire(
     mailbox.on_presence(starting.presence_changed)
     mailbox.transport.forgive(checkpoints.survived)
     ctx.relationships.add_listener(members.relationship_changed)
+    ctx.relationships.add_listener(starting.relationship_changed)
     return parts
 
 

@@ -13,10 +13,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from roleml.core.actor.status import RoleStatusManager
 from roleml.core.context import Context, RoleInstanceID
+from roleml.core.role.helpers import check_cancelled
+from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
 from roleml.messaging.mailbox import IN_SERVICE, Mailbox
 from roleml.messaging.requests import Pending
@@ -99,6 +102,8 @@ class Starting:
         self.held: set[str] = set()
         #: by actor: its awaited roles
         self._missing: dict[str, set[str]] = {}
+        #: the awaited roles of other actors that have been in service; a new deployment forgets them
+        self.seen: set[RoleInstanceID] = set()
         self._cancel_deadline: Callable[[], None] = lambda: None
         #: for each role that has started, and is not ending
         self._first_task_deadlines: dict[str, Deadline] = {}
@@ -128,13 +133,12 @@ class Starting:
             self._first_task_deadlines[name] = Deadline(FIRST_TASK_S if timeout_s is None else 0)
         if timeout_s and names:
             self._hold(names)
+            self._set_deadline(timeout_s)  # the start itself may wait for a held role
         token = _is_starting_role.set(True)
         try:
             yield
         finally:
             _is_starting_role.reset(token)
-            if timeout_s and names:
-                self._set_deadline(timeout_s)
             self._note_announcement(self._ctx.profile.name)
             if self.held:
                 self._mailbox.executor.submit(("starting",), lambda _: self._ask_all())
@@ -150,7 +154,7 @@ class Starting:
         with self._changed:
             self.held.update(names)
             self._missing.setdefault(ctx.profile.name, set()).update(names)
-            for member in members:
+            for member in filterfalse(self.seen.__contains__, members):
                 if member.actor_name not in ctx.group_trainers and not is_dormant(member):
                     self._missing.setdefault(member.actor_name, set()).add(member.instance_name)
 
@@ -174,9 +178,17 @@ class Starting:
         """Wait while a role is held. Return False if it is ending instead."""
         if name not in self.held or _is_starting_role.get():
             return True
+        task = current_cancellation.get()
+        if task is not None:
+            task.when_cancelled(self._wake)
         with waiting(), self._changed:
-            self._changed.wait_for(lambda: name not in self.held)
-            return name in self._first_task_deadlines
+            self._changed.wait_for(lambda: name not in self.held or (task is not None and task.cancelled))
+        check_cancelled()
+        return name in self._first_task_deadlines
+
+    def _wake(self) -> None:
+        with self._changed:
+            self._changed.notify_all()
 
     # news of members
 
@@ -188,6 +200,12 @@ class Starting:
         for each in list(self._first_tasks) if is_reconnection else [actor]:
             self._note_announcement(each)
         self._ask(list(self._missing) if is_reconnection else [actor])
+
+    def relationship_changed(self, name: str, change: str, members: Collection[RoleInstanceID]) -> None:
+        """Wait no longer for roles that have been removed from all relationships."""
+        for member in members if change == "remove" and self._missing else ():
+            if not is_member(self._ctx, member):
+                self._found(member.actor_name, [member.instance_name])
 
     def answer(self, request: Request) -> list[str]:
         """Return those of the requested roles that are in service, and learn those of the asking actor.
@@ -221,10 +239,14 @@ class Starting:
         if pending.error is None:  # otherwise, the actor announces itself when it is there
             self._found(pending.target[0], pending.value())
 
-    def _found(self, actor: str, roles: Iterable[str]) -> None:
+    def _found(self, actor: str, roles: Collection[str]) -> None:
         with self._changed:
             if actor not in self._missing:
                 return
+            if actor != self._ctx.profile.name:
+                self.seen.update(
+                    RoleInstanceID(actor, role) for role in self._missing[actor].intersection(roles)
+                )
             self._missing[actor].difference_update(roles)
             if not self._missing[actor]:
                 del self._missing[actor]

@@ -120,6 +120,10 @@ class Role:
     # class-level defaults, so that a subclass may omit super().__init__()
     #: The option `rounds` in the role's configuration. If it has grown since a checkpoint, tasks run again.
     configured_rounds: int | None = None
+    #: With True, this role is not warned of events that it has missed while it was away.
+    tolerates_missed_events: bool = False
+    #: With False, the first event of a source does not wait for this role's declared handlers.
+    needs_first_events: bool = True
     _name: str = ""
     _base: RoleHost | None = None
     _logger: logging.Logger = logging.getLogger()

@@ -31,6 +31,10 @@ class Trainer(rml.Role):
     def train_this(self, _: rml.RoleInstanceID, weight: int) -> int:
         return weight + 1
 
+    @rml.Service(expand=True)
+    def size(self, _: rml.RoleInstanceID) -> int:
+        return 1
+
     def state_dict(self) -> dict[str, Any]:
         return {"weight": self.weight}
 
@@ -55,6 +59,7 @@ def test_a_result_after_a_restart_is_right_or_has_one_warning(
     actors.start("edge", {"trainer": Trainer()}, **options)
     if remedy == "sent again":
         server.call(TRAINER, "take", {"weight": 100})
+    server.call(TRAINER, "size")  # another service does not bring the weight back
     task = ("train-this", {"weight": 100}) if remedy == "self-contained" else ("train", {})
     for _ in range(2):
         assert server.call_task(TRAINER, *task).result(DEADLINE_S) == (101 if remedy else 1)

@@ -2,13 +2,16 @@ from __future__ import annotations
 
 import pytest
 
+import roleml.essentials as rml
 from roleml.cli.prometheus.collector import families
 from roleml.cli.status.table import lines
+from roleml.core.actor import event_dispatch
 from roleml.core.actor.event_gaps import Receipt
 from roleml.messaging.transport import Presence
 from roleml.monitoring.survey import Sight, Survey
-from tests.actors import wait_until
+from tests.actors import Emitter, Gate, Probe, at, wait_until
 from tests.core.actor.starting_contract import (
+    Eager,
     Listener,
     StartingContract,
     emit,
@@ -77,3 +80,62 @@ def test_status_and_prometheus_show_missed_and_waiting_events(actors):
 @pytest.mark.parametrize("text", ["", "1 2", "a b c d", "1 2 3 9"])
 def test_an_unreadable_receipt_counts_as_none(text):
     assert Receipt.from_text(text) == Receipt()
+
+
+def test_a_source_that_has_ended_during_an_outage_may_have_emitted(actors, caplog):
+    source, listener = start_source(actors), listen(actors)
+    transport = listener.base._mailbox.transport
+    transport.announce(Presence.DISCONNECTED)
+    transport.unwatch("S")  # it gets no news meanwhile
+    source.base.stop()
+    listener.base._parts.members.presence_changed("L", Presence.READY)
+    listener.base._parts.members.presence_changed("S", Presence.DOWN)
+    assert "L/listener may have missed events of S/source.news" in caplog.text
+
+
+def test_a_slow_handler_that_takes_one_event_at_a_time_warns_of_its_backlog(actors, caplog, monkeypatch):
+    monkeypatch.setattr(event_dispatch, "FULL_S", 0.01)
+    source, probe, gate = start_source(actors), listen(actors, Probe), Gate()
+    probe.subscribe(source.id, "news", lambda *_: gate.pass_through(), one_at_a_time=True)
+    emit(source, *range(100))
+    wait_until(lambda: "handles events more slowly than they arrive" in caplog.text)
+    gate.open()
+
+
+def waiting_for_peer(actors, role):
+    actor = actors.make("S", {"source": role}, relationships={"peer": ["P/peer"]})
+    actor.wait_for_members(float("inf"))
+    actor.start()
+    wait_until(lambda: actor.report()["missing_members"] == ["P/peer"])
+    return actor
+
+
+def has_emitted(actor, role):
+    return actor.report()["roles"][role]["events"]["news"] == 3
+
+
+def test_a_member_that_is_removed_is_no_longer_awaited(actors):
+    actor = waiting_for_peer(actors, Eager())
+    actor.ctx.relationships.remove_from_relationship("peer", at("P/peer"))
+    wait_until(lambda: has_emitted(actor, "source"))
+
+
+def test_a_later_role_does_not_wait_for_a_member_that_has_come_and_gone(actors):
+    actor = waiting_for_peer(actors, Eager())
+    with actors.start("P", {"peer": Probe()}):
+        wait_until(lambda: has_emitted(actor, "source"))
+    actor.add_role("later", Eager())
+    actor.start_role("later")
+    wait_until(lambda: has_emitted(actor, "later"))
+
+
+def test_a_task_that_waits_for_members_can_be_cancelled(actors):
+    class Announcer(Emitter):
+        @rml.Task
+        def announce(self, caller, args, payloads):
+            self.news.emit({})
+
+    actor = waiting_for_peer(actors, Announcer())
+    listen(actors, Probe).call_task("source", "announce").cancel()
+    wait_until(lambda: not actor.report()["roles"]["source"]["executing"])
+    assert actor.report()["roles"]["source"]["events"]["news"] == 0
