@@ -52,7 +52,8 @@ _TEXTS = {
     ),
     CaveatKind.NOT_CONVERGED: (
         "the weights have not converged, so they may differ from the fit on all rows; allow more 'rounds'. "
-        "A run without that option goes on until they converge, for up to 500 rounds"
+        "A run without that option goes on until they converge, for up to 500 rounds, unless 'patience' or "
+        "'max_seconds' ends it"
     ),
     CaveatKind.NOT_CONVERGED_UNSCALED: (
         "the weights may not have converged to the fit on all rows, and the scales of the sites' inputs are "

@@ -1,13 +1,13 @@
 """A site's rule `min_count` for the inputs of a model.
 
 If only a few rows differ from the others in one input, the weight of that input describes these rows. So
-they get a frequent value instead. Each column is judged alone.
+they get a frequent value instead. Each column is judged alone, but one-hot columns count as one category.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 import numpy as np
@@ -37,11 +37,14 @@ class Replacement:
 class ChangedRows:
     """A function that reads rows like `take`, with replaced cells in those that have the given `indices`."""
 
-    def __init__(self, take: Take, indices: Array, replacements: Mapping[int, Replacement]) -> None:
+    def __init__(
+        self, take: Take, indices: Array, replacements: Mapping[int, Replacement], numbers: Array
+    ) -> None:
+        """`numbers` are the columns of numbers, among which the user may have encoded categories."""
         self._take = take
         #: the new values, by row and by column
         self._cells: dict[int, dict[int, float]] = defaultdict(dict)
-        for block in blocks(indices):
+        for block in blocks(indices) if replacements else ():
             rows = take(block)
             for column, replacement in replacements.items():
                 values = rows[:, column].astype(float)
@@ -50,6 +53,12 @@ class ChangedRows:
                 if replacement.missing is not None:
                     for index in block[np.isnan(values)]:
                         self._cells[index][column] = replacement.missing
+        #: the columns that may differ from those of `take`
+        self.columns = set(replacements)
+        for column, places in _rows_without_category(_flags_of(self, indices, numbers), len(indices)):
+            self.columns.add(column)
+            for index in indices[places]:
+                self._cells[index][column] = 1.0
 
     def __call__(self, indices: Array) -> Array:
         rows = np.array(self._take(indices))
@@ -58,6 +67,43 @@ class ChangedRows:
             if cells:
                 row[list(cells)] = list(cells.values())
         return rows
+
+
+def _flags_of(take: Take, indices: Array, columns: Array) -> dict[int, Array]:
+    """Return the places of the ones among the rows `indices`, for each column with only zeros and ones."""
+    places: dict[int, list[Array]] = {column: [] for column in columns.tolist()}
+    done = 0
+    for block in blocks(indices):
+        if not places:
+            break
+        rows = take(block)
+        for column in list(places):
+            if np.isin(rows[:, column], (0, 1)).all():
+                places[column].append(done + np.flatnonzero(rows[:, column]))
+            else:
+                del places[column]
+        done += len(block)
+    return {column: np.concatenate(parts) for column, parts in places.items() if parts}
+
+
+def _rows_without_category(flags: Mapping[int, Array], row_count: int) -> Iterator[tuple[int, Array]]:
+    """Find neighbouring flags of which each row has exactly one, apart from a few rows with none.
+
+    Yield the most frequent flag of each such group, with the places of those rows.
+    """
+    least = floors().least_rows
+    columns = [column for column in sorted(flags) if len(flags[column])]
+    group: deque[int] = deque()
+    has_flag = np.zeros(row_count, bool)
+    for column in columns:
+        while has_flag[flags[column]].any():
+            has_flag[flags[group.popleft()]] = False
+        group.append(column)
+        has_flag[flags[column]] = True
+        if 0 < row_count - np.count_nonzero(has_flag) < least:
+            yield max(group, key=lambda each: len(flags[each])), np.flatnonzero(~has_flag)
+            group.clear()
+            has_flag[:] = False
 
 
 def category_replacement(codes: Array, input_of_code: Array) -> Replacement:
@@ -80,17 +126,19 @@ def category_replacement(codes: Array, input_of_code: Array) -> Replacement:
 def number_replacements(take: Take, indices: Array, columns: Array, fills: Array) -> dict[int, Replacement]:
     """Return the changes for those `columns` of numbers in which a few of the rows `indices` stand out.
 
-    `fills` has the number that the model gets for a missing cell of each column.
+    `fills` has the number that the model gets for a missing cell of each column, or NaN if it is unknown.
     """
     least = floors().least_rows
     counters = {at: Counter[float]() for at in range(len(columns))}
     missing = np.zeros(len(columns), int)
+    totals = np.zeros(len(columns))
     lowest = np.full(len(columns), np.nan)
     highest = np.full(len(columns), np.nan)
     for block in blocks(indices):
         numbers = take(block)[:, columns].astype(float)
         is_missing = np.isnan(numbers)
         missing += is_missing.sum(axis=0)
+        totals += np.nansum(numbers, axis=0)
         lowest = np.fmin(lowest, np.fmin.reduce(numbers))
         highest = np.fmax(highest, np.fmax.reduce(numbers))
         for at in list(counters):
@@ -109,6 +157,8 @@ def number_replacements(take: Take, indices: Array, columns: Array, fills: Array
         elif usual:
             rare = {value: _nearest(usual, value) for value in rows_by_value if value not in usual}
             replacements[column] = Replacement(rare, _nearest(usual, fills[at]) if few_are_missing else None)
+        elif few_are_missing and np.isnan(fills[at]):
+            replacements[column] = Replacement({}, totals[at] / (len(indices) - missing[at]))
         elif few_are_missing and not lowest[at] <= fills[at] <= highest[at]:
             replacements[column] = Replacement({}, _nearest([lowest[at], highest[at]], fills[at]))
     return {column: replacement for column, replacement in replacements.items() if replacement}

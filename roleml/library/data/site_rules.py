@@ -81,7 +81,8 @@ def without_rare_values(take: Take, source: Source, indices: Array) -> Take:
         return take
     width = first.shape[1]
     replacements = number_replacements(take, indices, np.arange(width), np.full(width, np.nan))
-    if not replacements:
+    changed = ChangedRows(take, indices, replacements, np.arange(width))
+    if not changed.columns:
         return take
     warn_owner("the rule 'min_count' replaces rare values in the samples")
-    return ChangedRows(take, indices, replacements)
+    return changed

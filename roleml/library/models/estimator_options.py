@@ -52,9 +52,9 @@ def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:
     options = dict(options)
     if _is_logistic(cls):
         _translate_penalty(options, defaults)
-    for name in sorted(options.keys() - defaults.keys()):
+    if unknown := sorted(options.keys() - defaults.keys()):
         raise TypeError(
-            f"{cls.__name__} has no option {name!r} in scikit-learn {sklearn.__version__}; remove the "
+            f"{cls.__name__} has no option {unknown[0]!r} in scikit-learn {sklearn.__version__}; remove the "
             "option, or install the same version on all machines"
         )
     return cls(**options)

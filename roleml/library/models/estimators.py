@@ -162,7 +162,7 @@ class EstimatorModel:
         self._has_closed_form = is_least_squares(template) and fit is None
         #: None unless the model takes part in a fit on all rows
         self.consensus = None if consensus is None else Consensus(template, **consensus)
-        self._consensus = self.consensus if consensus and consensus["clients"] != 1 else None
+        self._consensus_with_others = self.consensus if consensus and consensus["clients"] != 1 else None
         self._blank = self._initialise_weights(clone(template), features, seed)
         standardises = hasattr(self._blank, "coefs_") and getattr(template, "loss", "") != "poisson"
         if scale and standardises:
@@ -237,14 +237,14 @@ class EstimatorModel:
     def set_params(self, params: Mapping[str, Any]) -> None:
         """Replace the estimator's weights. This resets its optimiser, except for the count of steps."""
         self.load_state_dict({"params": params, "steps": getattr(self.estimator, "t_", None)})
-        if self._consensus is not None:
-            self._consensus.has_answered = False
+        if self._consensus_with_others is not None:
+            self._consensus_with_others.has_answered = False
 
     def state_dict(self) -> dict[str, Any]:
         """Return the weights and the state of their training, for a checkpoint."""
         state = {"params": self.get_params(), "steps": getattr(self.estimator, "t_", None)}
-        if self._consensus is not None:
-            state["consensus"] = self._consensus.state_dict()
+        if self._consensus_with_others is not None:
+            state["consensus"] = self._consensus_with_others.state_dict()
         return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
@@ -253,8 +253,8 @@ class EstimatorModel:
         load_weights(self.estimator, state_dict["params"])
         if state_dict["steps"] is not None:
             self.estimator.t_ = state_dict["steps"]
-        if self._consensus is not None and "consensus" in state_dict:
-            self._consensus.load_state_dict(state_dict["consensus"])
+        if self._consensus_with_others is not None and "consensus" in state_dict:
+            self._consensus_with_others.load_state_dict(state_dict["consensus"])
 
     @property
     def reads_round(self) -> bool:
@@ -292,8 +292,8 @@ class EstimatorModel:
         if not batches:
             return
         x, y = map(np.concatenate, zip(*batches, strict=True))
-        if self._consensus is not None:
-            self._consensus.train(self.estimator, x, y)
+        if self._consensus_with_others is not None:
+            self._consensus_with_others.train(self.estimator, x, y)
             return
         # `fit` would drop the classes that this client lacks, so each gets a sample without weight
         if self._task == "regression":

@@ -41,18 +41,18 @@ class Solver:
     calm_rounds: int = 0
     lacks_clients: bool = False
 
-    def complete_round(self, model: EstimatorModel, this: Round) -> None:
+    def complete_round(self, model: EstimatorModel, current_round: Round) -> None:
         """Judge the mean that a round has left in the model, and apply the server's part of the penalty."""
         consensus = model.consensus
         assert consensus is not None
-        self.lacks_clients = len(this.contributions) < consensus.clients
-        if not this.contributions:
+        self.lacks_clients = len(current_round.contributions) < consensus.clients
+        if not current_round.contributions:
             return
         before = self.mean
         self.mean = consensus.standardised_weights(model.estimator)
         if before is None:  # the clients have begun with their own fits, which have the whole penalty
             return
-        is_calm = consensus.is_negligible_step(before, self.mean, _count_rows(this))
+        is_calm = consensus.is_negligible_step(before, self.mean, _count_rows(current_round))
         self.calm_rounds = self.calm_rounds + 1 if is_calm else 0
         consensus.shrink(model.estimator)
 
@@ -84,7 +84,9 @@ class Solver:
         return kinds
 
 
-def _count_rows(this: Round) -> float:
+def _count_rows(current_round: Round) -> float:
     """Return the number of rows behind a round's mean, as far as the clients have told it."""
-    sizes = (answer.get("data_size") for answer in this.answers.values())
-    return this.training.get("train_samples") or sum(size for size in sizes if isinstance(size, int | float))
+    sizes = (answer.get("data_size") for answer in current_round.answers.values())
+    return current_round.training.get("train_samples") or sum(
+        size for size in sizes if isinstance(size, int | float)
+    )

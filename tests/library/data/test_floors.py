@@ -14,6 +14,7 @@ from roleml.core import logs
 from roleml.library import floors
 from roleml.library.data.data import read
 from roleml.library.data.options import ReadOptions
+from roleml.library.data.rare_values import number_replacements
 from roleml.library.data.sources import Piece
 from roleml.library.data.tables.permitted_columns import permitted_grid
 
@@ -162,6 +163,38 @@ def test_a_flag_needs_min_count_rows_in_the_training_part_also_in_arrays(impose:
     assert data.arrays("train")[0].sum(axis=0).tolist() == [0, 0, 5]
     assert data.arrays("test")[0].sum(axis=0).tolist() == [0, 4, 5]
     assert x.sum(axis=0).tolist() == [1, 4, 5]
+
+
+@pytest.mark.parametrize("kind", ["arrays", "table"])
+@pytest.mark.parametrize(
+    "kept", [[0, 1, 2], [2, 1, 0], [0, 1]], ids=["rare last", "rare first", "rare dropped"]
+)
+def test_the_users_one_hot_columns_count_as_one_category(impose: Impose, kind: str, kept: list[int]) -> None:
+    def inputs(wards: list[int]) -> Any:
+        x = np.float32(np.column_stack([np.arange(20) % 2, np.eye(3)[wards][:, kept]]))
+        y = np.arange(20) + 0.5
+        if kind == "arrays":
+            return read((x, y), normalize=False, **WHOLE).arrays("train")[0].tolist()
+        columns = {f"x{at}": values for at, values in enumerate(x.T)}
+        numbers = [{"name": name, "kind": "number", "mean": 0.0, "std": 1.0} for name in columns]
+        schema = {"task": "regression", "target": ["days"], "inputs": numbers}
+        return (
+            read(table(f"{wards[-1]}.csv", **columns, days=y), schema=schema, **WHOLE)
+            .arrays("train")[0]
+            .tolist()
+        )
+
+    frequent = [0] * 8 + [1] * 11
+    expected = inputs([*frequent, 1])
+    impose(least_rows=5)
+    assert inputs([*frequent, 2]) == expected
+
+
+def test_a_rare_missing_number_in_an_array_becomes_the_mean(impose: Impose) -> None:
+    impose(least_rows=5)
+    ages = np.array([*range(20, 91, 5), np.nan])[:, None]
+    changes = number_replacements(ages.__getitem__, np.arange(len(ages)), np.array([0]), np.array([np.nan]))
+    assert changes[0].missing == np.nanmean(ages)
 
 
 def test_a_rare_client_gives_the_same_error_as_an_unknown_one(impose: Impose) -> None:

@@ -116,12 +116,13 @@ class Encoder:
             replacement = category_replacement(self._rows[indices, at], inputs)
             if replacement:
                 replacements[at] = replacement
-        if not replacements:
+        changed = ChangedRows(self._read, indices, replacements, self._from)
+        if not changed.columns:
             return self
-        names = [name for name, places in self._places.items() if not replacements.keys().isdisjoint(places)]
+        names = [name for name, places in self._places.items() if not changed.columns.isdisjoint(places)]
         warn_owner(f"the rule 'min_count' replaces rare values in the columns {some(names)}")
         encoder = copy.copy(self)
-        encoder._read = ChangedRows(self._read, indices, replacements)
+        encoder._read = changed
         return encoder
 
     def _warn_of_unknown_categories(self, table: Table, name: str, is_known: Array) -> None:
