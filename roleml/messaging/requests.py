@@ -325,7 +325,7 @@ class Requests:
             logger.warning(
                 "the task %s of %s was answered by a new process that has restored no state, so the effects "
                 "of earlier calls are lost, and the result may be wrong. Send the task all that it needs and "
-                "declare it with self_contained=True, or let the role resume from checkpoints",
+                "declare it with self_contained=True, or give the earlier calls checkpoint=True, and resume",
                 pending,
                 "/".join(pending.source),
             )

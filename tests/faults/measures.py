@@ -90,7 +90,13 @@ RINGS = {
     *("Process._last_events", "Chunks._failed", "Chunks._used", "Outgoing.headers"),
     *("MessageStats._calls", "MessageStats._links"),  # 1,000 kinds of calls, and the bytes of 10,000 links
     # for their return: 10,000 subscribers of a channel, 1,000 sources, and `MOST_MARKS` callees
-    *("Source.departures", "MissedEvents.ended", "Requests._process_marks", "_Callee.preparation"),
+    *(
+        "Source.departures",
+        "Source.unmet",
+        "MissedEvents.ended",
+        "Requests._process_marks",
+        "_Callee.preparation",
+    ),
 }
 #: Tables that vary all the time: timers (pika keeps cancelled ones until they are due), and callbacks of
 #: pooled channels.

@@ -153,7 +153,10 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
         yield f"{sight.name}/{each['role']} {missed} of {each['source']}.{each['channel']}"
     for reason, number in report["rejected"].items():
         yield f"{sight.name} rejected {number} messages: {reason}"
-    if failure := report["last_failure"]:
+    failure = report["last_failure"]
+    # `problems` names each run() that has failed.
+    failed_runs = [name for name, role in report["roles"].items() if (role.get("run") or {}).get("error")]
+    if failure and failure["where"] not in [f"{sight.name}/{name}.run()" for name in failed_runs]:
         text = failure["text"].partition("\n")[0]
         yield f"{failure['where']} failed {ago(failure['ago_s'])} ago: {failure['type']}: {text}"
 

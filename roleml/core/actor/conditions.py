@@ -104,6 +104,12 @@ def parse_conditions(conditions: Mapping[str, Any] | None) -> tuple[Condition, .
     return parsed
 
 
+def plain_conditions(conditions: Iterable[Condition]) -> dict[str, Any]:
+    """Return the conditions whose values any broker can carry, in the form that `parse_conditions` reads."""
+    plain = (each for each in conditions if type(each.value) in (str, int, float, bool, type(None)))
+    return {f"{each.name}__{each.operator}": each.value for each in plain}
+
+
 def check_conditions(args: Mapping[str, Any], conditions: Iterable[Condition]) -> bool:
     """Return True if every condition holds for these args, or if there are no conditions."""
     return all(condition.holds(args) for condition in conditions)

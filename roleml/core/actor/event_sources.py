@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection
 from functools import cached_property
 from typing import NamedTuple
 
+from roleml.core.actor.conditions import Condition, check_conditions, parse_conditions
 from roleml.core.actor.event_gaps import POSSIBLE_GAP, Certainty, Gap, Receipt
 from roleml.core.actor.event_subscribers import Events
 from roleml.core.actor.status import RoleStatusManager
@@ -51,6 +52,8 @@ PROMPT_AFTER_S = 1.0
 DETECTION_S = 30.0
 #: The number of absent subscribers that a channel remembers.
 MOST_DEPARTURES = 10_000
+#: The number of those whose conditions it tests against each event.
+MOST_UNMET = 32
 
 
 class Departure(NamedTuple):
@@ -79,6 +82,8 @@ class Source:
         #: roles may overtake each other, and the end of an earlier subscription must not end the latest one
         self.remote: dict[str, int] = {}
         self.departures: dict[str, Departure] = {}
+        #: by absent actor: the conditions of each of its handlers, as long as no event has met them
+        self.unmet: dict[str, list[tuple[Condition, ...]]] = {}
         self.last_published_s = -math.inf
         self.needs_roll_call = not origin.is_status
         #: while a roll call waits: set by each new subscription
@@ -96,6 +101,12 @@ class Source:
         if len(self.departures) > MOST_DEPARTURES:
             del self.departures[next(iter(self.departures))]
 
+    def test_conditions(self, message: Message) -> None:
+        """Find the absent actors that would have wanted this event. Needs ``order``."""
+        for actor, handlers in list(self.unmet.items()):
+            if any(check_conditions(message.args, conditions) for conditions in handlers):
+                del self.unmet[actor]
+
     def lose(self, actor: str) -> None:
         """End the subscription of an actor that has gone without a word. Needs ``order``."""
         if actor in self.remote:
@@ -108,9 +119,10 @@ class Source:
             self.lose(actor)
         self.remote.setdefault(actor, inlet)
         departure = self.departures.pop(actor, None)
+        wanted_none = self.unmet.pop(actor, None) is not None
         if departure is None:
             return Receipt(self.stream)
-        gap = Gap(self.sequence - departure.sequence)
+        gap = Gap(0 if wanted_none else self.sequence - departure.sequence)
         if not departure.is_exact:
             gap = Gap(gap.number, Certainty.AT_LEAST) if gap else POSSIBLE_GAP
         return Receipt(self.stream, departure.inlet, gap)
@@ -182,6 +194,8 @@ class EventSources:
                 )
                 if source.remote:
                     self._publish(source, message)
+                if source.unmet:
+                    source.test_conditions(message)
 
     def _call_roll(self, source: Source) -> None:
         """Wait for the followers of a channel, once. Other emitters wait for the one that asks."""
@@ -293,7 +307,10 @@ class EventSources:
 
     def take_leave(self, request: Request) -> None:
         """Forget a subscriber that stops, and remember its last event for its next process."""
-        (_, name), actor, (channel, number, last) = request.target, request.source[0], request.content
+        name, actor = request.target[1], request.source[0]
+        channel, number, last, wanted = request.content
+        # A site censors its events, so no condition may probe their values.
+        handlers = list(map(parse_conditions, wanted)) if self._mailbox.transport.reveals_times else []
         source = self._sources.get(name, {}).get(channel)
         if source is not None:
             with source.order:
@@ -301,6 +318,10 @@ class EventSources:
                     source.remote.pop(actor, None)
                     sequence = source.sequence if last is None else int(last)
                     source.record_departure(actor, Departure(int(number), sequence, is_exact=True))
+                    if handlers:
+                        source.unmet[actor] = handlers
+                    if len(source.unmet) > MOST_UNMET:
+                        del source.unmet[next(iter(source.unmet))]
 
     def _all(self) -> list[Source]:
         return [source for sources in list(self._sources.values()) for source in sources.values()]

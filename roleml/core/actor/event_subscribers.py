@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from roleml.core.actor.conditions import parse_conditions
+from roleml.core.actor.conditions import parse_conditions, plain_conditions
 from roleml.core.actor.error_translation import at_caller
 from roleml.core.actor.event_dispatch import EventDispatch, EventJob
 from roleml.core.actor.event_gaps import POSSIBLE_GAP, Gap, Receipt
@@ -28,6 +28,7 @@ from roleml.core.status import StatusError
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
+from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 from roleml.shared.accounting.notes import LEARNING
 from roleml.shared.clock import shared_clock
@@ -39,6 +40,8 @@ logger = logging.getLogger("roleml.managers.event")
 
 #: The control by which a stopping subscriber tells a source its last event.
 LEAVE = "leave"
+#: The longest time for which a stop waits for the answers to it.
+LEAVE_S = 1.0
 #: The time for events to arrive that a broker has got before the answer to a subscription.
 IN_TRANSIT_S = 2.0
 
@@ -331,14 +334,32 @@ class Events:
             if ending := inlet.all() if mine else inlet.of(name):
                 self._end(inlet, ending)
 
-    def take_leave(self) -> None:
-        """Tell the sources which events this stopping actor has got. Its next process learns of the rest."""
+    def take_leave(self, deadline: Deadline) -> bool:
+        """Tell the sources which events this stopping actor has got. Its next process learns of the rest.
+
+        Returns False if there is no such source.
+        """
+        has_sources = False
+        asked: list[Pending] = []
         for inlet in self._inlets.all():
-            position, concerned = inlet.position, self.losses.concerned(inlet)
-            if inlet.registered and position.stream and concerned:
-                last = None if position.is_filtered else position.last
-                me = (self._mailbox.name, concerned[0].subscriber)
-                self._mailbox.tell(me, inlet.origin.source, LEAVE, (inlet.origin.channel, inlet.number, last))
+            concerned = self.losses.concerned(inlet)
+            if not (inlet.registered and inlet.position.stream and concerned):
+                continue
+            has_sources = True
+            me, (source, channel) = (self._mailbox.name, concerned[0].subscriber), inlet.origin
+            if inlet.position.is_filtered or all(each.conditions for each in concerned):
+                # The source judges all events after its answer, so the handlers must stay until then.
+                wanted = [plain_conditions(each.conditions) for each in concerned]
+                asked += self._mailbox.post(
+                    Kind.CONTROL, me, [source], LEAVE, (channel, inlet.number, None, wanted)
+                )
+            else:
+                self._mailbox.tell(me, source, LEAVE, (channel, inlet.number, inlet.position.last, []))
+        answers = Deadline(min(LEAVE_S, deadline.next_wait_s() / 2))
+        for pending in asked:
+            if not pending.wait(answers.next_wait_s()):
+                self._mailbox.cancel(pending)
+        return has_sources
 
     def _end(self, inlet: Inlet, subscriptions: Iterable[Subscription]) -> None:
         """End some subscriptions to a channel. If no other is left, tell its source and the broker."""

@@ -36,14 +36,12 @@ class Shutdown:
         """Wait for handlers and runnables until the deadline, end all roles, and disconnect."""
         deadline = self.deadline
         try:
-            for finish in (self._await_handlers, self._parts.runnables.stop_all, self._await_handlers):
+            for finish in (self._await_handlers, self._parts.runnables.stop_all, self._finish_events):
                 if not finish(deadline) and deadline is self.deadline:
                     self._leave_behind()
                     deadline = Deadline(LAST_MOMENT_S)
             if self.deadline.exhausted:
                 self._parts.event_dispatch.drop_backlog(report=not self.killed)
-            if not self.killed:
-                self._parts.events.take_leave()
             for name, control in reversed(list(self._parts.statuses.ctrls.items())):
                 try:
                     if not control.terminate_within(LAST_MOMENT_S if self.in_time else 0.0):
@@ -56,6 +54,14 @@ class Shutdown:
             self._mailbox.stop()
             logger.info("actor now stopped")
             self.ended.reach()  # last: the process may end right after this
+
+    def _finish_events(self, deadline: Deadline) -> bool:
+        """Take leave of the sources when no handler needs them, and handle the events that came meanwhile."""
+        if not self._await_handlers(deadline):
+            return False
+        if self.killed or not self.in_time or not self._parts.events.take_leave(deadline):
+            return True
+        return self._await_handlers(deadline)
 
     def _await_handlers(self, deadline: Deadline) -> bool:
         """Wait for all handlers, and for the events that they emit. False if the deadline passed first."""

@@ -42,6 +42,8 @@ class ActorsCheck(Check):
         for config, path in configs:
             self._check_actor(config, path)
         self.check_consistency()
+        for config, path in () if self.findings.errors else configs:
+            self._check_further_members(config, path)
         return self.findings
 
     def _check_actor(self, config: Any, path: KeyPath) -> None:
@@ -73,6 +75,17 @@ class ActorsCheck(Check):
                 actor.roles[role_name] = role
         self._read_relationships(actor, config)
         self._read_aliases(actor, config)
+
+    def _check_further_members(self, config: Mapping[str, Any], actor_path: KeyPath) -> None:
+        """Check that the roles under `also_wait_for` exist."""
+        for index, text in enumerate(config.get(LISTENERS_KEY) or ()):
+            path = (*actor_path, LISTENERS_KEY, index)
+            try:
+                instance = ActorBuilder()._parse_instance_name(str(text), config["name"])
+            except ValueError as error:
+                self.error(path, str(error), Code.FORM, at_value=True)
+            else:
+                self._check_member(LISTENERS_KEY, Member(instance, path))
 
     def _read_relationships(self, actor: ActorView, config: Mapping[str, Any]) -> None:
         """Parse the key `relationships` of an actor's configuration into `actor`, and report mistakes."""

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 import pytest
 
 import roleml.essentials as rml
-from roleml.core.actor import event_sources, starting
+from roleml.core.actor import event_sources, event_subscribers, starting
 from roleml.shared.executors import waiting
 from tests.actors import DEADLINE_S, Emitter, Gate, Probe, at, in_thread, wait_until
 
@@ -145,14 +145,19 @@ class StartingContract:
         (warning,) = warnings_in(caplog)
         assert f"{words} of S/source.news" in warning
 
-    def test_conditions_cause_no_false_alarm(self, actors, caplog):
+    def test_conditions_cause_no_false_alarm(self, actors, caplog, monkeypatch):
+        monkeypatch.setattr(event_subscribers, "LEAVE_S", DEADLINE_S)
         source = start_source(actors)
         for _ in range(2):
             listener = listen(actors, Choosy)
             emit(source, 0, 1, 0, 0, 1, 0)
             assert listener.numbers(2) == [1, 1]
             listener.base.stop()
+            emit(source, 0, 2)
         assert warnings_in(caplog) == []
+        emit(source, 1)
+        listen(actors, Choosy)
+        assert "missed events of S/source.news" in warnings_in(caplog)[0]
 
     def test_a_subscription_that_has_ended_with_its_source_is_logged(self, actors, caplog):
         source, probe = start_source(actors), listen(actors, Probe)

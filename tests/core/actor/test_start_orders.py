@@ -118,3 +118,10 @@ def test_check_suggests_the_key_in_a_note_that_strict_ignores(name, section, tmp
 def test_a_wrong_time_is_refused(command, value, tmp_path, capsys):
     assert main([command, str(APPLICATIONS["peers"].write(tmp_path, wait_for_members_s=value))]) != 0
     assert "a time in seconds" in " ".join("".join(capsys.readouterr()).split())
+
+
+def test_check_finds_a_typing_error_among_the_further_roles_to_wait_for(tmp_path, capsys):
+    first, second = APPLICATIONS["peers"].config["profiles"]
+    file = APPLICATIONS["peers"].write(tmp_path, profiles=[first | {"also_wait_for": ["b/rol"]}, second])
+    assert main(["check", str(file)]) == 1
+    assert "RML-C104" in capsys.readouterr().out
