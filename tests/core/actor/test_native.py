@@ -98,6 +98,7 @@ ROWS: list[tuple[str, str, dict[str, Any]]] = [
     ("service", "update-contacts", {"contacts": {"B": "b:1"}}),
     ("service", "handshake", {"name": "B"}),
     ("service", "handwave", {"name": "B"}),
+    ("service", "wait-for-members", {"timeout_s": 1, "others": []}),
     ("service", "update-relationship", {"relationship_name": "x", "op": "add", "instances": [("a", "b")]}),
     ("service", "add-relationship-link", {"from_relationship_name": "y", "to_relationship_name": "x"}),
     ("task", "assign-role", {"name": "x", "spec": {"class": Shop}}),
