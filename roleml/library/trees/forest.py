@@ -128,7 +128,8 @@ class Forest:
                 word: known[at] for word, at in zip(words, positions(words, known), strict=True) if at >= 0
             }
             if unknown := set(words) - meant.keys():
-                found = f"the column {name!r} of {source.table.grids[0].name} has unknown categories"
+                files = some(source.table.files_with(names[name], unknown))
+                found = f"the column {name!r} of {files} has unknown categories"
                 warn_once(logger, Quoting.of(f"{found}, which count as missing", some(sorted(unknown))))
             columns[name] = np.array([meant.get(word) for word in columns[name]], object)
         return Columns(columns)

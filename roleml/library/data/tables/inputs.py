@@ -129,7 +129,10 @@ class Encoder:
         """Add a warning. Under `min_count`, one about a few rows could confirm a guess, so it is not sent."""
         column = table.columns[name]
         unknown = set(compress(column.categories, ~is_known))
-        message = f"the column {name!r} of {table.grids[0].name} has unknown categories"
+        files = some(table.files_with(name, unknown))
+        if floors().min_count > 1 and len(table.grids) > 1:  # a single row could decide on a file's name
+            files = "the table"
+        message = f"the column {name!r} of {files} has unknown categories"
         warning = Quoting.of(f"{message}, which count as missing", some(sorted(unknown)))
         if floors().min_count > 1:
             warn_owner(warning)

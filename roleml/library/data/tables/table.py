@@ -125,6 +125,14 @@ class Table:
             )
         return values
 
+    def files_with(self, name: str, categories: Collection[str]) -> list[str]:
+        """Return the names of the files in which the column `name` has any of these categories."""
+        column = self.columns[name]
+        codes = [code for code, category in enumerate(column.categories) if category in categories]
+        by_file = np.split(np.isin(self.rows[:, column.at], codes), np.cumsum(self.sizes)[:-1])
+        names = (grid.name for grid, found in zip(self.grids, by_file, strict=True) if found.any())
+        return list(dict.fromkeys(names))
+
     def _lay_out_columns(
         self, names: Iterable[str], kinds: Mapping[str, str], files: Sequence[_ScannedFile]
     ) -> dict[str, Column]:
