@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 
 from roleml.library.caveats import Caveat, CaveatKind
@@ -38,10 +37,9 @@ def caveats_against_baseline(tested: Scores, baseline: Mapping[str, float], samp
 
 def caveats_against_totals(tested: Scores) -> list[Caveat]:
     """Return `caveats_against_baseline` for the baseline that follows from `confusion`, or from `r2`."""
-    rmse = tested.numbers.get("rmse")
-    r2 = tested.numbers.get("r2")
-    if rmse is not None and r2 is not None and r2.value < 1:
-        return caveats_against_baseline(tested, {"rmse": rmse.value / math.sqrt(1 - r2.value)}, 0)
+    rmse = tested.baseline_rmse()
+    if rmse is not None:
+        return caveats_against_baseline(tested, {"rmse": rmse}, 0)
     rows = tested.confusions.get("confusion", ())
     if not all(isinstance(row, list) and all(isinstance(count, int) for count in row) for row in rows):
         return []  # counts are hidden, or each sample has several labels

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 
 from roleml.library.data.baseline import baseline_of, rare_shares
@@ -31,11 +30,13 @@ def baseline_of_totals(tested: Scores, classes: Sequence[str]) -> Iterator[Line]
     """
     confusion = tested.confusions.get("confusion")
     if not confusion or None in confusion:
-        rmse = tested.numbers.get("rmse")
-        r2 = tested.numbers.get("r2")
-        if rmse is not None and r2 is not None and r2.value < 1:
-            deviation = format_number(rmse.value / math.sqrt(1 - r2.value))  # exact for one target
-            yield "baseline", f"r2 0, and rmse about {deviation}, by always predicting the mean"
+        rmse = tested.baseline_rmse()
+        if rmse is None:
+            return
+        if tested.numbers["rmse"].baseline is None:
+            yield "baseline", f"r2 0, and rmse about {format_number(rmse)}, by always predicting the mean"
+        else:  # its r2 is above 0 if some pixels or targets are constant
+            yield "baseline", f"rmse {format_number(rmse)} by always predicting the mean"
         return
     tables = one_against_rest(confusion)
     if isinstance(confusion[0][0], list):  # each sample has several labels

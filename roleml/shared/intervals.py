@@ -14,6 +14,8 @@ LEVEL = 0.95
 ENDS = (".ci_low", ".ci_high")
 #: the entry beside an `r2` of images that does not compare each pixel with its own mean
 R2_REFERENCE = "r2_reference"
+#: the suffix of a constant prediction's score, as in `test_rmse.baseline`
+OF_BASELINE = ".baseline"
 #: the metrics whose values are between 0 and 1
 SHARES = ("accuracy", "f1", "precision", "recall", "auc")
 _NORMAL = statistics.NormalDist().inv_cdf((1 + LEVEL) / 2)

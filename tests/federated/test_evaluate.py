@@ -72,6 +72,21 @@ def test_a_regression_is_tested_in_the_unit_of_its_target() -> None:
     assert f"rmse about {POOLED['days'].std(ddof=0):.3f}" in str(tested)
 
 
+def test_the_baseline_of_several_targets_is_the_mean_of_their_deviations() -> None:
+    targets = ["age", "days"]
+    run = federated.train("mlp", patients(5), target=targets, clients=1, rounds=1, quiet=True)
+    assert f"rmse {POOLED[targets].std(ddof=0).mean():.3f} by always" in str(federated.evaluate(run, OTHERS))
+
+
+def test_unknown_categories_are_blamed_on_their_own_file(trained: Any, capsys: Any) -> None:
+    patients(1).to_csv("right.csv", index=False)
+    patients(2).replace({"west": "vest"}).to_csv("wrong.csv", index=False)
+    federated.evaluate(trained, ["right.csv", "wrong.csv"])
+    said = "".join(capsys.readouterr())
+    assert "wrong.csv has unknown categories" in said
+    assert "right.csv" not in said
+
+
 def test_repeated_visits_of_a_group_do_not_narrow_the_interval(trained: Any) -> None:
     visits = pd.concat([patients(4, 60).assign(patient=range(60))] * 9)
     results = [federated.evaluate(trained, visits, group=group).result for group in (None, "patient")]

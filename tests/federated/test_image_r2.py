@@ -81,6 +81,15 @@ def test_sites_keep_their_mean_images(tmp_path, monkeypatch):
     assert POOLED in Reader(seen.folder).read().result.caveats
 
 
+def test_the_baseline_of_an_evaluation_is_the_mean_image_also_with_constant_pixels():
+    run, test, _ = denoise()
+    targets = test.tensors[1]
+    targets[:, :, :7] = 0
+    tested = federated.evaluate(run, test, clients=2)
+    assert f"rmse {targets.numpy().var(axis=0).mean() ** 0.5:.3f} by always predicting" in str(tested)
+    assert Caveat(CaveatKind.WORSE_THAN_BASELINE) in tested.caveats
+
+
 def test_a_secure_sum_has_no_sums_by_pixel():
     run, _, _ = denoise(updates="secure-sum")
     assert run.result["test_r2"] < 0 < run.result["clients.test_r2"]

@@ -22,8 +22,9 @@ from roleml.library.floors import has_effect
 from roleml.library.models.bases import Testable
 from roleml.library.recorder.entries import untested_values
 from roleml.library.scoring.sums import client_terms, scores_from_terms
-from roleml.library.scoring.tally import check_scores, hide_scores_by_class
+from roleml.library.scoring.tally import Tally, check_scores, hide_scores_by_class
 from roleml.library.trainers.local_testing import is_simulated
+from roleml.shared.intervals import OF_BASELINE
 
 
 class ModelTester(TermClient):
@@ -132,4 +133,8 @@ class ScoreCollector(TermServer):
         result = {f"test_{name}": value for name, value in scores_from_terms(total, self._scores).items()}
         numbers = {name: value for name, value in result.items() if isinstance(value, float)}
         self.metrics.log(1, **numbers, **untested_values(self._missing_clients()))
+        if "rmse" in self._scores:
+            baseline = Tally(self._scores).add_terms(total).baseline_rmse()
+            if baseline is not None:
+                result[f"test_rmse{OF_BASELINE}"] = baseline
         return {**result, "classes": self._classes, "by_client": by_client}

@@ -193,6 +193,26 @@ class Tally:
             scores[R2_REFERENCE] = "the mean of all pixels"
         return scores
 
+    def baseline_rmse(self) -> float | None:
+        """Return the `rmse` of always predicting the mean image, or the means of several targets.
+
+        Return None if `r2` rests on a single mean, so that this value follows from the scores.
+        """
+        sums = self.__sums
+        pixels = self._complete_pixels()
+        if pixels is not None:
+            _, mean, mean_square = pixels / sums[_IMAGES].sum()
+            return math.sqrt((mean_square - mean**2).clip(0).mean())
+        if sums.shape[1] < 2 or self._has_one_column():
+            return None
+        count, _, _, y, y2 = sums[:_IMAGES]
+        return float(np.sqrt((y2 / count - (y / count) ** 2).clip(0)).mean())
+
+    def _has_one_column(self) -> bool:
+        """Tell whether the targets are images or have several sizes, so that all values form one column."""
+        sums = self.__sums
+        return bool(sums[_IMAGES].any() or (sums[0] != sums[0, 0]).any())
+
     def _count_regression(self, predicted: Array, y: Array) -> None:
         """Add a batch's errors and targets to the sums from which MAE, RMSE and R2 follow."""
         if predicted.size != y.size:
@@ -297,7 +317,7 @@ class Tally:
         sums = self.__sums
         if not sums.size:
             return {}
-        if sums[_IMAGES].any() or (sums[0] != sums[0, 0]).any():
+        if self._has_one_column():
             sums = sums.sum(axis=1, keepdims=True)
         count, absolute, squared, y, y2 = sums[:_IMAGES]
         pixels = self._complete_pixels()

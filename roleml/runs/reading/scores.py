@@ -10,7 +10,7 @@ from typing import Any, Literal, NamedTuple
 from roleml.library.caveats import HIDDEN_NUMBERS, HIDING_KINDS, Caveat
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES, plain_name
 from roleml.runs.privacy import MODEL_EPSILON
-from roleml.shared.intervals import ENDS, Interval
+from roleml.shared.intervals import ENDS, OF_BASELINE, Interval
 
 #: the ends of the names with which a coordinator describes the spread of a metric over its clients
 _DETAILS = ("q1", "median", "q3", "worst", "best", "count")
@@ -58,6 +58,8 @@ class Score:
     worst_client: str | None = None
     #: True if the value is NaN because the hub has hidden it
     is_hidden: bool = False
+    #: the score of a constant prediction, if the run has stored it
+    baseline: float | None = None
 
     def text(self, format_number: Callable[[float], str]) -> str:
         """Return the formatted value, or "hidden"."""
@@ -101,6 +103,7 @@ class Scores:
                     worst=_number(values.get(f"{name}.worst")),
                     worst_client=(worst_clients or {}).get(name),
                     is_hidden=is_hidden(name, number, caveats),
+                    baseline=_number(values.get(name + OF_BASELINE)),
                 )
             elif name.endswith("confusion") and isinstance(value, list):
                 confusions[name] = value
@@ -153,6 +156,16 @@ class Scores:
         basis = self.basis
         return Scores() if basis is None else self.on(basis)
 
+    def baseline_rmse(self) -> float | None:
+        """Return the `rmse` of always predicting the mean, or None if these scores do not tell it."""
+        rmse = self.numbers.get("rmse")
+        r2 = self.numbers.get("r2")
+        if rmse is None:
+            return None
+        if rmse.baseline is None and r2 is not None and r2.value < 1:
+            return rmse.value / math.sqrt(1 - r2.value)  # exact for one target
+        return rmse.baseline
+
     def classes_without_samples(self) -> list[int]:
         """Return the numbers of the classes for which the table `confusion` or `per_class` counts nothing."""
         samples = self.per_class.get("per_class", {}).get("samples")
@@ -170,9 +183,10 @@ def is_hidden(metric: str, value: float, caveats: Iterable[Caveat]) -> bool:
 
 
 def is_detail(name: str, names: Container[str]) -> bool:
-    """Return True if a metric only describes the spread of another in `names`, as `accuracy.q1` does."""
+    """Return True if a metric only describes another in `names`, as `accuracy.q1` does."""
     base, _, end = name.rpartition(".")
-    return base in names and (name.endswith(ENDS) or (end in _DETAILS and f"{base}.q1" in names))
+    is_spread = end in _DETAILS and f"{base}.q1" in names
+    return base in names and (is_spread or name.endswith((*ENDS, OF_BASELINE)))
 
 
 def _number(value: object) -> float | None:
