@@ -141,7 +141,10 @@ class Preparation:
         names = [site.name for site in _matching_sites(client, draft) if site.min_count > 1]
         if not names:
             return
-        effects = ["it leaves out rare classes, and too small a part for validation or testing"]
+        effects = [
+            "it leaves out rare classes, and too small a part for validation or testing",
+            "in tables and arrays, it replaces a flag, category or missing value that is rare at a site",
+        ]
         if not draft.options.get("drop_last"):
             effects.append(
                 "it joins a small last batch to the one before; with drop_last=True, there is none"
