@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from roleml.library.models.estimator_options import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
@@ -130,6 +131,8 @@ class Saved:
                 continue
             if is_longer_schedule(names[-1], *values):
                 continue
+            if names[-1] == "corrects" and tuple(values) == (FOR_ALL_ROUNDS, UNTIL_CONVERGED):
+                continue  # a solver's rounds stay the same, and only end later
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
             if MISSING in values and not _overlaps(names, changed_by_user):

@@ -11,6 +11,7 @@ from sklearn.linear_model import (
     ElasticNet,
     HuberRegressor,
     Lasso,
+    LinearRegression,
     LogisticRegression,
     PoissonRegressor,
     TweedieRegressor,
@@ -147,3 +148,26 @@ def test_a_converged_run_can_be_resumed_with_more_than_the_usual_rounds() -> Non
 def test_sites_that_would_average_their_fits_refuse_the_run(model: Any) -> None:
     config = experiment_of(model=model, data=TREATED).config
     assert needed_features(config, None, has_weights=False) == ["Lasso and Poisson models"]
+
+
+def test_a_solver_that_is_resumed_without_its_rounds_goes_on_until_it_has_converged() -> None:
+    options = {"checkpoint": "state", "resume": True}
+    train(ElasticNet(), TREATED[:2], rounds=3, **options)
+    undisturbed = train(ElasticNet(), TREATED[:2])
+    for _ in range(2):
+        continued = train(ElasticNet(), TREATED[:2], **options)
+        np.testing.assert_array_equal(continued.model.coef_, undisturbed.model.coef_)
+        assert not kinds(continued)
+
+
+def test_a_secure_sum_has_room_for_the_weights_of_a_large_target() -> None:
+    run = train(LinearRegression(), [(x[:, 1:], 1e5 * y) for x, y in TREATED[:3]], updates="secure-sum")
+    right = LinearRegression().fit(*(each.astype(float) for each in run.data.arrays("train")))
+    np.testing.assert_allclose(run.model.coef_, right.coef_, atol=100)
+    assert not kinds(run)
+
+
+def test_small_counts_of_a_poisson_regression_are_no_classes() -> None:
+    counts = [(x, (y // 5).astype(int)) for x, y in TREATED[:2]]
+    guessed, told = (train(PoissonRegressor(), counts, rounds=2, task=task) for task in (None, "regression"))
+    np.testing.assert_array_equal(guessed.model.coef_, told.model.coef_)

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from roleml import federated
+from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.runs.reading.reader import Reader
 from tests.federated.hospital_tables import hospitals, largest_error
@@ -39,6 +40,7 @@ def test_sites_with_the_rules_of_an_invitation_reach_the_fit_on_all_rows(
     stored = Reader(seen.folder).read()
     assert stored.digest.progress.done < 50
     assert not stored.digest.caveats
+    assert "have converged" in dict(summary_lines(stored))["rounds"]
 
 
 @pytest.mark.parametrize("normalize", [None, True])
@@ -55,5 +57,6 @@ def test_arrays_without_scales_get_advice_that_works(
     stored = Reader(seen.folder).read()
     assert stored.result.chosen_round == stored.digest.progress.done
     assert "clients.val_loss" in stored.returned
+    assert stored.digest.has_converged == bool(normalize)
     advises = ["'normalize: true'" in str(caveat) for caveat in stored.digest.caveats]
     assert advises == ([] if normalize else [True])

@@ -33,6 +33,7 @@ from roleml.experiments.short_form.methods import (
     participation_options,
     record_options,
     steps_of,
+    with_wide_secure_sum,
 )
 from roleml.experiments.short_form.options import form_of
 from roleml.experiments.short_form.plan_options import PlanOptions
@@ -153,6 +154,8 @@ def _compile_training(plan: PlanOptions, decisions: Decisions) -> tuple[Config, 
     # the clients
     trainer = _trainer_role(plan, decisions, method)
     steps = steps_of(plan, of_changes=architecture.sends_changes)
+    if model and model.framework.solves(model.arguments) and model.arguments.get("task") == "regression":
+        steps = with_wide_secure_sum(steps)
     user_steps = [step for step, spec in zip(steps, read_steps(steps), strict=True) if spec.name not in STEPS]
     if user_steps and architecture.sends_changes:  # a server cannot make a trainer import a class
         trainer["options"] = {**trainer.get("options", {}), "updates": user_steps}

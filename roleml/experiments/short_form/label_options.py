@@ -10,9 +10,11 @@ from roleml.experiments.short_form.plan import Plan
 from roleml.library.data.data import Data
 from roleml.library.data.options import listed
 from roleml.library.data.strings import name_of
+from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.fields import IGNORED
 from roleml.library.scoring.tally import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition
+from roleml.shared.named import with_objects
 
 _REGRESSION_LOSSES = ("mse", "mae", "huber", "mseloss", "l1loss", "huberloss", "smoothl1loss")
 #: the losses of torch that need the labels -1 and +1
@@ -23,6 +25,7 @@ def with_label_options(plan: Plan) -> Plan:
     """Return `plan` with the data option that its loss implies for the labels, if there is one.
 
     That is the loss's `ignore_index`, or else `task="multilabel"` for floating-point masks of 0 and 1.
+    The counts of a `PoissonRegressor` get `task="regression"`.
     """
     data = plan.data
     loss = plan.options.loss
@@ -34,6 +37,8 @@ def with_label_options(plan: Plan) -> Plan:
         return plan.assuming(ignore_index=ignore_index)
     if data is not None and _labels_are_binary_masks(plan, data, loss):
         return plan.assuming(task="multilabel")
+    if data is not None and _classes_are_counts(plan, data):
+        return plan.assuming(task="regression")
     return plan
 
 
@@ -74,6 +79,18 @@ def _labels_are_binary_masks(plan: Plan, data: Data, loss: Any) -> bool:
     if not has_class_score and (has_regression_loss or has_regression_score):
         return False
     return bool(np.isin(labels, (0, 1)).all())
+
+
+def _classes_are_counts(plan: Plan, data: Data) -> bool:
+    """Return True if RoleML has taken the small counts of a `PoissonRegressor` for classes."""
+    model = with_objects(plan.options.model)
+    if is_instance_by_name(model, "sklearn.pipeline", "Pipeline"):
+        model = model[-1]
+    if not isinstance(model, str):
+        model = (model if isinstance(model, type) else type(model)).__name__
+    if model.rpartition(".")[2] != "PoissonRegressor" or plan.options.task or plan.options.classes:
+        return False
+    return data.schema.task == "classification" and all(name.isdecimal() for name in data.schema.classes)
 
 
 def _is_builtin_loss_name(loss: Any) -> bool:

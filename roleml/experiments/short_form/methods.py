@@ -228,6 +228,20 @@ def steps_of(plan: PlanOptions, *, of_changes: bool = True) -> list[Any]:
     return sorted(steps, key=_stage)
 
 
+def with_wide_secure_sum(steps: list[Any]) -> list[Any]:
+    """Give a secure sum room for weights in the unit of a target, unless it has `bits` or `limit`.
+
+    The further bits all raise the limit, so the sum rounds as finely as by default.
+    """
+    widened = []
+    for step, spec in zip(steps, read_steps(steps), strict=True):
+        if spec.name == "secure-sum" and {"bits", "limit"}.isdisjoint(spec.options):
+            widened.append({spec.name: {**spec.options, "bits": 64, "limit": 2**36}})
+        else:
+            widened.append(step)
+    return widened
+
+
 def record_options(plan: PlanOptions, method: Method, model: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the trainers' options for record-level differential privacy (DP-SGD), as in `of: records`.
 

@@ -26,6 +26,8 @@ def summary_lines(run: Run) -> Iterator[Line]:
 
     result = run.result
     yield from score_lines(result, baseline_of_totals(result.scores.headline, result.classes))
+    if run.digest.has_converged:
+        yield "rounds", f"the weights have converged after {run.digest.progress.done} rounds"
     model = value_at(run.description and run.description.details, OPTIONS, "model")
     if model == "trees" and result.classes and not result.by_client:  # no study has printed their classes
         yield "note", describe_classes(result.classes)

@@ -37,6 +37,8 @@ class Use:
     other_sites: list[str] | None = None
     #: a phrase that says on how many rows a round trains; empty without such rounds
     rows_per_round: str = ""
+    #: true if `rounds` is only a limit, since the run ends when its weights have converged
+    ends_when_converged: bool = False
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -58,6 +60,8 @@ class Use:
         if self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
+        if rounds and self.ends_when_converged:
+            rounds = f"up to {rounds}"
         columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
         epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
         protection = "; ".join(self.protection).replace("this device", "this site")  # see `Noise.__str__`

@@ -13,6 +13,7 @@ from typing import Any
 from roleml.hub.common.site_use import Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.settings import settings as values_in
@@ -107,6 +108,11 @@ class Proposal:
             reader=", ".join(dict.fromkeys(readers)),
             rounds=self._configured_rounds(),
             rows_per_round=self._describe_rows_per_round(),
+            ends_when_converged=any(
+                value_at(role, "impl", "model", "constructor_args", "consensus", "corrects")
+                == UNTIL_CONVERGED
+                for role in self.own
+            ),
         )
 
     def _describe_rows_per_round(self) -> str:

@@ -50,7 +50,9 @@ def consensus_argument(trial: Trial, estimator: Any, steps: Callable[[Any], Any]
         consensus |= {"inputs": _input_scale(trial, steps), "rows": trial.schema.samples}
     else:
         consensus["grows"] = False
-    stored = trial.stored.get("consensus", {})
+    stored = dict(trial.stored.get("consensus", {}))
+    if stored.get("corrects") == FOR_ALL_ROUNDS and consensus["corrects"] == UNTIL_CONVERGED:
+        del stored["corrects"]  # the run is resumed without its `rounds`
     return {"consensus": consensus | stored}
 
 

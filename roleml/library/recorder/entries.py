@@ -30,6 +30,8 @@ WORST_CLIENTS = "worst_clients"
 UNTESTED = "untested"
 #: The kinds of the caveats that a coordinator has found about its result.
 CAVEATS = "caveats"
+#: The reason why a solver has ended before its limit of rounds.
+SOLVER_END = "solver_end"
 #: Numbers about the work itself, which say nothing about its quality.
 OF_THE_WORK = (SECONDS, STEPS, "bytes", "update_bytes", "model_bytes", *TOTALS)
 #: The time at the end of the year 9999, the last valid date, and the largest integer that floats count to.

@@ -23,7 +23,7 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.models.bases import TestableModel
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.parameters import params_to_read
-from roleml.library.recorder.entries import CAVEATS, WORST_CLIENTS, untested_values
+from roleml.library.recorder.entries import CAVEATS, SOLVER_END, WORST_CLIENTS, untested_values
 from roleml.library.rounds.absences import LONG_WAIT_S
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.baselines import Baselines
@@ -305,7 +305,7 @@ class BaseCoordinator(Role):
         return self.__solver.reason_to_stop(self.model()) or self.goal.reached(progress)
 
     def __conclude_fit(self, progress: Progress) -> None:
-        """Choose the last round of a solver, and log the caveats of an estimator's fit."""
+        """Choose the last round of a solver, and log the caveats or the convergence of a fit."""
         model = self.model()
         if not progress.rounds_done or not is_estimator(model):
             return
@@ -316,6 +316,8 @@ class BaseCoordinator(Role):
         kinds = self.__solver.caveats(model, self.updates)
         if kinds and self._merges_clients():
             self.metrics.log(progress.rounds_done, **{CAVEATS: [kind.value for kind in kinds]})
+        elif reason := self.__solver.reason_to_stop(model):
+            self.metrics.log(progress.rounds_done, **{SOLVER_END: reason})
 
     # hooks
 

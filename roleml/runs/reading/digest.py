@@ -14,6 +14,7 @@ from roleml.library.recorder.entries import (
     CAVEATS,
     CHOSEN_STEP,
     PARTICIPANTS,
+    SOLVER_END,
     STEPS,
     TOTAL_BYTES,
     TOTAL_SECONDS,
@@ -36,7 +37,7 @@ LATE_S = 0.25
 #: The number of rounds by which the entries of a participant may be behind in the file.
 _MOST_BEHIND = 100
 #: An entry with one of these values tells of the run as a whole.
-_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS))
+_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS, SOLVER_END))
 
 
 class Span(NamedTuple):
@@ -106,6 +107,8 @@ class Digest:
     exact_curves: Curves | None = None
     #: the caveats that the coordinator has logged at the end of the run
     caveats: Sequence[Caveat] = ()
+    #: True if a solver has ended because its weights have converged
+    has_converged: bool = False
 
     @property
     def is_federated(self) -> bool:
@@ -175,6 +178,7 @@ class Digester:
         self._testers: dict[int, Testers] = {}
         self._contributions = ContributionCounter()
         self._caveats: Sequence[Caveat] = ()
+        self._has_converged = False
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -199,6 +203,9 @@ class Digester:
             self._caveats = read_caveats([{"kind": kind} for kind in entry.values[CAVEATS]])
         elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
             self._caveats = ()
+            self._has_converged = False
+        elif SOLVER_END in entry.values:
+            self._has_converged = True
         self._add_testers(entry)
         if CHOSEN_STEP in entry.values:
             self._tested = entry
@@ -261,4 +268,5 @@ class Digester:
             self._contributions.by_actor(),
             self._curves if self._exact else None,
             self._caveats,
+            self._has_converged,
         )

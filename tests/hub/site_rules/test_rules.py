@@ -233,10 +233,17 @@ def test_the_use_of_a_run_tells_the_owner_its_data_and_protection(sites: Sites) 
         2,
         model="mlp",
         rounds=noisy()["federated"]["rounds"],
+        rows_per_round="trains on all training rows",
     )
     assert judged(sites, trees(), SAFE_RULES, use_of) == Use(
         ["tree-client"], data, None, ["secure-sum", "min_count 5"], model="trees", rounds=1
     )
+
+
+@pytest.mark.parametrize(("rounds", "expected"), [(None, "up to 500 "), (7, "7 ")])
+def test_the_owner_reads_whether_the_rounds_are_a_limit(sites: Sites, rounds: Any, expected: str) -> None:
+    study = network_run(model="sklearn.linear_model.LogisticRegression", rounds=rounds)
+    assert dict(judged(sites, study, {}, use_of).lines())["rounds"].startswith(expected)
 
 
 def test_the_record_keeps_the_released_phrase_for_noise_and_the_owner_reads_site(sites: Sites) -> None:
