@@ -87,7 +87,7 @@ def _read(sources: list[str], options: dict[str, Any]) -> tuple[list[Data], list
     if not sources[0].lower().endswith((".yaml", ".yml")):
         from roleml.library.data.data import read
 
-        return [read(given_data(sources), **options)], []
+        return [read(given_data(sources), in_steps=False, **options)], []
     from roleml.experiments.datasets import data_of, other_datasets
     from roleml.simulation.command_line import read_experiment
 

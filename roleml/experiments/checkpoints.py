@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.in_steps import has_local_steps, with_reading_in_steps
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.decisions import DECISIONS, Decisions
@@ -88,6 +89,8 @@ class StartingPoint:
             self._seeds_objects = not self.resumes
         else:
             self._seeds_objects = self.saved.seeds_objects
+        if experiment.short is None and has_local_steps(experiment.config):
+            experiment = experiment.with_config(with_reading_in_steps(experiment.config))
         #: the experiment in which objects have the seed of the run
         if self._seeds_objects:
             self.seeded = experiment.with_run_seed()

@@ -18,7 +18,6 @@ from roleml.core.logs import warn_once
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.experiments.short_form.options import form_of
-from roleml.library.caveats import Caveat, CaveatKind
 from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced
 
@@ -140,8 +139,7 @@ def _with_data_notes(notes: RunNotes, data: Data | None, model: Any) -> RunNotes
         *baseline_of_data(data, "test", model),
         *(("note", note) for note in (*data.leaks, *data.batch_notes)),
     ]
-    if data.tests_first_items:
-        notes = notes.with_caveats([Caveat(CaveatKind.FIRST_ITEMS_TESTED)])
+    notes = notes.with_caveats(data.stream_caveats)
     return replace(notes, classes=data.schema.classes).with_lines(lines)
 
 
@@ -175,9 +173,13 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
         for text in model_warnings(plan, description, model, sample):
             logger.warning("%s", text)
     _log_leaks(sample)
-    if sample is not None and sample.needs_stored_streams:
-        return experiment.as_validated(replace(description, needs_stored_streams=True))
-    return experiment.as_validated()
+    if sample is None or sample.source.datasets is None:
+        return experiment.as_validated()
+    datasets = sample.source.datasets
+    draws = datasets.is_random and not datasets.workers(sample.indices("train")).count
+    return experiment.as_validated(
+        replace(description, needs_stored_streams=sample.needs_stored_streams, draws_without_workers=draws)
+    )
 
 
 def require_valid(experiment: Experiment, output: Path | None = None) -> Experiment:

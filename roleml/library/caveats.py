@@ -25,6 +25,9 @@ class CaveatKind(str, Enum):
     COLUMNS_LEFT_OUT = "columns-left-out"
     MAY_TEST_ON_TRAINED_ROWS = "may-test-on-trained-rows"
     FIRST_ITEMS_TESTED = "first-items-tested"
+    TESTED_ITEMS_UNRECOGNISED = "tested-items-unrecognised"
+    STREAMS_MAY_BE_UNSTORED = "streams-may-be-unstored"
+    AUGMENTATION_MAY_BE_PUBLIC = "augmentation-may-be-public"
     SITES_NOT_TESTED = "sites-not-tested"
     SMALL_TOTALS_HIDDEN = "small-totals-hidden"
     R2_OF_ALL_PIXELS = "r2-of-all-pixels"
@@ -121,6 +124,18 @@ _TEXTS = {
     CaveatKind.FIRST_ITEMS_TESTED: (
         "the scores rest on the first items of a stream, which may differ from its later ones; pass separate "
         "data as 'validation' and 'test'"
+    ),
+    CaveatKind.TESTED_ITEMS_UNRECOGNISED: (
+        "a stream changes both its items and their order in each pass, so the model may have trained on the "
+        "samples of its scores; pass separate data as 'validation' and 'test'"
+    ),
+    CaveatKind.STREAMS_MAY_BE_UNSTORED: (
+        "if the reader returns a stream, the earlier RoleML of {sites} has tested on its first items, and "
+        "has not shuffled it; upgrade RoleML there"
+    ),
+    CaveatKind.AUGMENTATION_MAY_BE_PUBLIC: (
+        "if the reader's dataset draws random numbers, the earlier RoleML of {sites} may have used a public "
+        "seed for them, which weakens the protection of records; upgrade RoleML there"
     ),
     CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
 }

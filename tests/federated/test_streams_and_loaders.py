@@ -14,16 +14,21 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, Subset, TensorDataset, get_worker_info
 
-from roleml import federated
+from roleml import federated, simulation
 from roleml.core.actor import rng_state
+from roleml.experiments.experiment import Experiment
+from roleml.experiments.in_steps import began_in_steps
 from roleml.experiments.short_form.decisions import Decisions
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
+from roleml.hub.site_rules.caveats import earlier_site_caveats
 from roleml.library.caveats import CaveatKind
 from roleml.library.data import loading, stored_items, stream_batches
-from roleml.library.data.data import read
-from roleml.library.data.decisions import RESTARTS_EACH_PASS, decisions_as_text
+from roleml.library.data.data import read, read_configured
+from roleml.library.data.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS, decisions_as_text
 from roleml.library.data.options import STORED_DECISIONS
+from roleml.runs.settings import settings
+from tests.federated.site_readers import READERS
 from tests.federated.test_data_on_disk import (
     Made,
     Stream,
@@ -102,10 +107,11 @@ def test_a_random_stream_is_new_and_shuffled_in_each_pass_and_tested_as_a_whole(
     monkeypatch.setattr(stream_batches, "_SHUFFLED_BYTES", buffer_bytes)
     data = read([Items(with_late_class(), jitter=1), Items(iter(with_late_class()))], validation=0)
     assert len(data.schema.classes) == 3
-    assert not data.tests_first_items
+    assert not data.stream_caveats
     for client in (0, 1):
         trained, tested = (numbers_in(data.batches(part, client)) for part in ("train", "test"))
         assert max(tested) > 300
+        assert len(tested) == 72
         assert sorted(trained + tested) == list(range(360))
         assert numbers_in([data.arrays("train", client)]) == sorted(trained) != trained
         assert numbers_in([data.arrays("test", client)]) == tested
@@ -160,6 +166,78 @@ def test_local_steps_do_not_look_for_the_end_of_a_stream():
     numbers = itertools.count()
     weights([Stream(lambda: numbers)], local_steps=2)
     assert next(numbers) < 1000
+
+
+@pytest.mark.parametrize("from_function", [False, True])
+def test_read_leaves_it_to_the_training_whether_a_stream_needs_an_end(from_function):
+    counters = []
+
+    def sensor(_):
+        numbers = itertools.count()
+        counters.append(numbers)
+        return Stream(lambda: numbers)
+
+    data = read(sensor, clients=1) if from_function else read([sensor(0)])
+    run = train(net(), data, local_steps=2)
+    (numbers,) = counters
+    assert next(numbers) < 1000
+    np.testing.assert_equal(run.data.arrays("test"), data.arrays("test"))
+
+
+def test_each_attribute_of_unread_streams_reads_them():
+    streams = [Stream(lambda: range(20))]
+    assert all(hasattr(read(streams), name) for name in vars(read(streams, in_steps=False)))
+
+
+def test_handwritten_roles_with_local_steps_do_not_look_for_the_end_of_a_stream():
+    numbers = itertools.count()
+    generated = experiment_of(model=net(), data=[Stream(lambda: numbers)], local_steps=2, rounds=1)
+    for setting in list(settings(generated.config)):
+        if isinstance(setting.value, dict):
+            setting.value.pop("in_steps", None)
+    assert "'in_steps'" not in str(generated.config)
+    simulation.run(Experiment(generated.path, generated.config))
+    assert next(numbers) < 2000
+
+
+@pytest.mark.parametrize("in_steps", [False, True])
+def test_a_checkpoint_tells_whether_the_end_of_its_stream_was_sought(in_steps):
+    state = read([Items(with_late_class(), jitter=1)], in_steps=in_steps).batches().state_dict()
+    assert began_in_steps({"trainer": {"elements": {"dataset": {"object": state}}}}) == in_steps
+
+
+def test_a_run_that_began_with_one_reading_of_its_stream_continues_with_one():
+    earlier = {STORED_DECISIONS: decisions_as_text({LOADS_AS_RELEASED: True})}
+    expected = read([Items(with_late_class())], **earlier)
+    stored = Decisions(data=expected.decisions, checksum=expected.checksum, seed=0)
+    continued = read_configured(stored.applied_to({"source": [Items(iter(with_late_class()))]}))
+    np.testing.assert_equal(continued.arrays(), expected.arrays())
+
+
+class Shuffled(Items):
+    def __iter__(self):
+        return iter(Items(random.sample(self.items, len(self.items)), self.jitter))
+
+
+@pytest.mark.parametrize(("kind", "jitter"), [(Shuffled, 1), (Shuffled, 0), (Items, 1)])
+@pytest.mark.parametrize("in_steps", [False, True])
+def test_the_user_learns_if_a_stream_trains_on_its_test_items(kind, jitter, in_steps, caplog):
+    data = read([kind(with_late_class()[:300], jitter)], in_steps=in_steps)
+    leaked = set(numbers_in(data.batches())) & set(numbers_in(data.batches("test")))
+    assert bool(leaked) == (kind is Shuffled and jitter > 0)
+    told = caplog.text if in_steps else " ".join(map(str, data.stream_caveats))
+    assert ("may have trained on" in told) == bool(leaked)
+
+
+def test_a_long_stream_with_only_one_reading_never_loses_items_silently(monkeypatch):
+    monkeypatch.setattr(stored_items, "MOST_ITEMS", 50)
+    for others in ([], [Items(with_late_class())]):
+        data = read([*others, Items(iter(with_late_class()))], test=0, validation=0)
+        batches = data.batches("train", len(others))
+        assert sorted(numbers_in(batches)) == sorted(numbers_in(batches)) == list(range(360))
+    hidden = iter(range(400))
+    with pytest.raises(ValueError, match="would lack its first items"):
+        list(read([Stream(lambda: hidden)]).batches())
 
 
 def test_rows_that_equal_a_held_out_one_are_trained_on_or_reported(caplog):
@@ -297,33 +375,15 @@ def test_the_seed_of_a_run_does_not_tell_the_augmentation_of_protected_records(m
     assert (first_record() != first_record()).all()
 
 
-READERS = """
-import torch
-from torch.utils.data import DataLoader, IterableDataset, TensorDataset
-
-def rows(path):
-    return TensorDataset(torch.linspace(0, 1, 160).reshape(40, 4), torch.arange(40) % 2)
-
-def loaders(path):
-    return DataLoader(rows(path), 8), DataLoader(rows(path))
-
-class Finite(IterableDataset):
-    def __init__(self, path):
-        self.rows = rows(path)
-    def __iter__(self):
-        return iter(self.rows)
-
-def spread(outputs, target):
-    return outputs.var(0, correction=0).sum()
-"""
-
-
 @pytest.mark.parametrize(
     ("reader", "options", "features"),
     [
         ("Finite", {}, {"stored streams"}),
         ("Finite", {"local_steps": 2}, {"local_steps"}),
         ("loaders", {}, set()),
+        ("Noisy", {}, set()),
+        ("Noisy", {"epsilon": 8, "of": "records"}, {"secret augmentation"}),
+        ("rows", {"epsilon": 8, "of": "records"}, set()),
         ("loaders", {"loss": "site_readers.spread"}, {"batch sizes of tests"}),
         ("rows", {"epsilon": 8, "of": "records", "augment": ["torch.rand_like"]}, {"secret augmentation"}),
     ],
@@ -340,3 +400,5 @@ def test_earlier_sites_are_only_refused_if_their_result_would_be_wrong(
     study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
     assert set(study.needs) == {"reader", *features}
     assert "in_steps" not in str(study.config)
+    caveats = [(each.kind, each.sites) for each in earlier_site_caveats(study, ["north"], ["north"])]
+    assert caveats == ([(CaveatKind.AUGMENTATION_MAY_BE_PUBLIC, ("north",))] if "of" in options else [])

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from roleml import federated
 from roleml.cli.main import main
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.library.data import read
 from tests.broker.broker import Broker
 from tests.hub.sites import network_run, write_tables
 from tests.hub.world import world_on, write
@@ -18,6 +21,26 @@ from tests.released.releases import EARLIER_SITE, LAST_RELEASE
 pytestmark = [pytest.mark.slow, pytest.mark.broker]
 
 SITES = ["north", "south", "west"]
+#: While the file `gate` exists, a site that has a checkpoint of its stream waits before the next pass.
+GATED_STREAM = """
+import pathlib, time, torch
+
+class Rows(torch.utils.data.IterableDataset):
+    def __init__(self, path):
+        self.path = pathlib.Path(path)
+
+    def __iter__(self):
+        saved = self.path.with_name(f"roleml-{self.path.stem}").rglob("*.checkpoint")
+        if any(b"position" in file.read_bytes() for file in saved):
+            self.path.with_suffix(".waits").touch()
+            while self.path.with_name("gate").exists():
+                time.sleep(0.1)
+        rows = torch.randn(400, 4, generator=torch.Generator().manual_seed(0))
+        return ((row, int(row[0] > 0)) for row in rows)
+
+def model():
+    return torch.nn.Linear(4, 2)
+"""
 
 
 @pytest.mark.parametrize(
@@ -55,3 +78,40 @@ def test_a_released_hub_or_site_trains_with_current_ones(
     assert (view.present, list(view.failures)) == (2, ["west"])
     # a site of a1609ed9 does not describe itself to the hub
     assert described == (["north", "west"] if version == "a1609ed9" else SITES)
+
+
+@pytest.mark.extra
+def test_a_stream_continues_as_it_began_at_an_upgraded_site_and_a_caveat_names_the_other(
+    broker_node: Broker, broker_vhost: str, tmp_path: Path, package_of, monkeypatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    Path("gated_stream.py").write_text(GATED_STREAM)
+    Path("gate").touch()
+    sites = SITES[:2]
+    reading = {"reader": "gated_stream.Rows", "validation": 0}
+    training = {"model": "gated_stream.model", "rounds": 3, "quiet": True}
+    with ThreadPoolExecutor(1) as pool, world_on(broker_node, broker_vhost, tmp_path, sites) as world:
+        world.start_all("hub")
+        for name in sites:
+            Path(f"{name}.rows").touch()
+            world.configure(name, data={"rows": f"{name}.rows"})
+            world.start(name, PYTHONPATH=package_of("2fab5f2"))
+
+        def upgrade_north() -> None:
+            world.until(Path("north.waits").exists)
+            world.end("north")
+            Path("gate").unlink()
+            world.start("north")
+
+        upgraded = pool.submit(upgrade_north)
+        at_hub = {"hub": world.urls["alice"], "sign": "keys/alice.key", "fleet": {"at_least": 2}}
+        real = federated.train(data="rows", **reading, **training, **at_hub)
+        upgraded.result()
+
+    as_released = read([f"{name}.rows" for name in sites], in_steps=True, **reading)
+    simulated = federated.train(data=as_released, **training)
+    assert real.model.weight.allclose(simulated.model.weight, atol=1e-6)
+    sites_by_kind = {caveat.kind.value: caveat.sites for caveat in real.caveats}
+    assert sites_by_kind["first-items-tested"] == ("north",)
+    assert sites_by_kind["streams-may-be-unstored"] == ("south",)

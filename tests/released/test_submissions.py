@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ from roleml.experiments.short_form.options import TRAINING
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.common.submission import Submission
+from tests.federated.site_readers import READERS
 from tests.released.releases import LAST_RELEASE
 
 #: Its hub, its sites and the processes of its runs all begin with `unpack`.
@@ -74,6 +76,7 @@ ACCEPTED: list[dict[str, Any]] = [
     {"lr": {0: 0.1, 2: 0.01}, "epochs": {0: 2, 1: 1}},
     {"architecture": "released_star.Star", "updates": "int8"},
 ]
+LINEAR = {"model": "torch.nn.Linear"}
 #: the feature that a1609ed9 names in its refusal, and a run that needs it
 REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("reader", {"reader": "pandas.read_csv"}),
@@ -96,9 +99,24 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("at_least", {"architecture": "gossip", "at_least": 1}),
     ("deadline_s", {"architecture": "gossip", "deadline_s": 9}),
     ("wait_for_lost", {"architecture": "async", "wait_for_lost": True}),
+    ("stored streams", {**LINEAR, "reader": "released_readers.Finite"}),
+    ("secret augmentation", {**LINEAR, "reader": "released_readers.Noisy", "epsilon": 8, "of": "records"}),
+    (
+        "batch sizes of tests",
+        {**LINEAR, "reader": "released_readers.loaders", "loss": "released_readers.spread"},
+    ),
+    (
+        "Lasso and Poisson models",
+        {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
+    ),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED: set[str] = {
+    "stored streams",
+    "secret augmentation",
+    "batch sizes of tests",
+    "Lasso and Poisson models",
+}
 
 
 @pytest.fixture(autouse=True)
@@ -106,6 +124,7 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
     Path("released_star.py").write_text(OWN_ARCHITECTURE)
+    Path("released_readers.py").write_text(READERS)
 
 
 def packed(**options: Any) -> bytes:
@@ -124,21 +143,21 @@ def judge(package: str, run_count: int) -> list[str]:
 def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     federated.train("mlp", "t.csv", clients=1, rounds=1, output="first", quiet=True)
     runs = [("accepted", options) for options in ACCEPTED]
-    runs += [(f"later RoleML for {feature}", options) for feature, options in REFUSED]
+    runs += [(f"later RoleML for .*{feature}", options) for feature, options in REFUSED]
     for number, (_, options) in enumerate(runs):
         Path(str(number)).write_bytes(packed(**options))
         Submission.unpack(Path(str(number)).read_bytes())  # this version has each feature
     released_options, *lines = judge(package_of("a1609ed9"), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
-        assert answer in line, options
+        assert re.search(answer, line), options
     later_options = {name for name, field in TRAINING.fields.items() if field.option.on_sites}
     later_options -= set(released_options.split())
     assert later_options <= {name for _, options in runs for name in options}, "add it to one of the lists"
 
-    refusals = {f"later RoleML for {feature}" for feature in UNRELEASED}
+    refusals = {f"later RoleML for .*{feature}" for feature in UNRELEASED}
     _, *lines = judge(package_of(LAST_RELEASE), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
-        assert (answer if answer in refusals else "accepted") in line, options
+        assert re.search(answer if answer in refusals else "accepted", line), options
 
 
 def test_a_current_hub_checks_that_an_own_coordinator_applies_its_options() -> None:

@@ -234,7 +234,7 @@ class Checkpoints:
         self._waiting.pop(name, None)
         with self._lock:
             if self.path is not None and self._kept.pop(name, None) is not None:
-                content = self._content(self.path)
+                content = _read_content(self.path, self._actor, self._codec)
                 del content["roles"][name]
                 self._write(self.path, content)
 
@@ -313,7 +313,11 @@ class Checkpoints:
         """Return the data of all other roles in the last checkpoint."""
         if self._kept.keys() <= parts.keys():
             return {}
-        return {name: part for name, part in self._content(path)["roles"].items() if name not in parts}
+        return {
+            name: part
+            for name, part in _read_content(path, self._actor, self._codec)["roles"].items()
+            if name not in parts
+        }
 
     def _write(self, path: Path, content: dict[str, Any]) -> None:
         try:
@@ -335,7 +339,7 @@ class Checkpoints:
         return CheckpointError(f"the checkpoint of actor {self._actor} cannot be written: {explain(error)}")
 
     def _read(self, path: Path, resume: bool) -> dict[str, Any]:
-        content = self._content(path)
+        content = _read_content(path, self._actor, self._codec)
         if not resume:
             raise CheckpointError(
                 f"there is a checkpoint of actor {self._actor} of {content['saved']} at {path}: continue "
@@ -348,34 +352,6 @@ class Checkpoints:
         for part in self._waiting.values():
             self._once.restore(part["answers"])
         return content
-
-    def _content(self, path: Path) -> dict[str, Any]:
-        try:
-            file = _private_copy(path)
-        except OSError as e:
-            raise CheckpointError(f"the checkpoint {path} cannot be read: {e}") from e
-        damaged = CheckpointError(f"{path} is damaged, or not a checkpoint; {BEGIN_ANEW}")
-        frame, checksum = file[:-CHECKSUM_BYTES], file[-CHECKSUM_BYTES:]
-        checked = zlib.crc32(frame) == int.from_bytes(checksum, "big")
-        try:
-            body = Body.from_frame(frame if checked else file)
-        except DecodeError as e:
-            raise damaged from e
-        try:
-            content = self._codec.decode(body)
-        except DecodeError as e:
-            raise CheckpointError(f"{path} cannot be read: {e}; {BEGIN_ANEW}") from e
-        known = content.get("format") if isinstance(content, dict) else None
-        if not checked and known != UNCHECKED_FORMAT:
-            raise damaged
-        if known not in (UNCHECKED_FORMAT, FORMAT):
-            raise CheckpointError(
-                f"{path} is not a checkpoint that this version of RoleML reads: use the version that "
-                "created it, or delete the file to start again"
-            )
-        if content["actor"] != self._actor:
-            raise CheckpointError(f"{path} is a checkpoint of actor {content['actor']}, not {self._actor}")
-        return {**content, "format": FORMAT}
 
 
 def _private_copy(path: Path) -> memoryview:
@@ -390,3 +366,38 @@ def _private_copy(path: Path) -> memoryview:
 
 def _nothing() -> None:
     """Do nothing: there is nothing to save."""
+
+
+def read_saved_roles(folder: Path, actor: str) -> Mapping[str, Any]:
+    """Return the saved part of each role in an actor's checkpoint, or none if `folder` has no such file."""
+    path = folder / f"{actor}{SUFFIX}"
+    return _read_content(path, actor, Codec())["roles"] if path.exists() else {}
+
+
+def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
+    try:
+        file = _private_copy(path)
+    except OSError as e:
+        raise CheckpointError(f"the checkpoint {path} cannot be read: {e}") from e
+    damaged = CheckpointError(f"{path} is damaged, or not a checkpoint; {BEGIN_ANEW}")
+    frame, checksum = file[:-CHECKSUM_BYTES], file[-CHECKSUM_BYTES:]
+    checked = zlib.crc32(frame) == int.from_bytes(checksum, "big")
+    try:
+        body = Body.from_frame(frame if checked else file)
+    except DecodeError as e:
+        raise damaged from e
+    try:
+        content = codec.decode(body)
+    except DecodeError as e:
+        raise CheckpointError(f"{path} cannot be read: {e}; {BEGIN_ANEW}") from e
+    known = content.get("format") if isinstance(content, dict) else None
+    if not checked and known != UNCHECKED_FORMAT:
+        raise damaged
+    if known not in (UNCHECKED_FORMAT, FORMAT):
+        raise CheckpointError(
+            f"{path} is not a checkpoint that this version of RoleML reads: use the version that "
+            "created it, or delete the file to start again"
+        )
+    if content["actor"] != actor:
+        raise CheckpointError(f"{path} is a checkpoint of actor {content['actor']}, not {actor}")
+    return {**content, "format": FORMAT}

@@ -99,6 +99,8 @@ class Description:
     footprint: Footprint = field(default_factory=Footprint, repr=False, compare=False)
     #: True if the submitter's sample shows that the sites have to store their streams
     needs_stored_streams: bool = field(default=False, repr=False, compare=False)
+    #: True if that sample is a dataset which draws random numbers, and has no workers
+    draws_without_workers: bool = field(default=False, repr=False, compare=False)
     #: the `RoundShape` of the architecture, if one has built the roles
     round_shape: str = field(default="", repr=False, compare=False)
 

@@ -17,7 +17,8 @@ from roleml.experiments.short_form.options import DATA_KEYS
 from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.experiments.short_form.start_from import EarlierModel
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.data.data import Data, read
+from roleml.library.data.data import Data, read, read_streams
+from roleml.library.data.decisions import LOADS_AS_RELEASED
 from roleml.library.data.options import DIVISION, IN_STEPS, REBATCHED_PARTS
 from roleml.library.data.reader_choice import may_have_streams
 from roleml.library.data.schema import Schema
@@ -170,6 +171,9 @@ class Plan(PlanOptions):
         }
         source = with_objects(options["source"])
         if isinstance(source, Data):  # the result of `read`
+            stored = self.decisions.data
+            as_released = stored is not None and LOADS_AS_RELEASED not in stored
+            read_streams(source, in_steps=bool(self.options.local_steps), loads_as_released=as_released)
             if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
             if REBATCHED_PARTS in self.assumed:
@@ -263,7 +267,7 @@ class Plan(PlanOptions):
 
     def _read(self, options: Mapping[str, Any]) -> Data:
         """Read the data with these options. Their seed defaults to that of the training."""
-        return read(**{"seed": max(self.options.seed, 0), **options})
+        return read(**{"seed": max(self.options.seed, 0), IN_STEPS: False, **options})
 
     @cached_property
     def schema(self) -> Schema:

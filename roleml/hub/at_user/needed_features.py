@@ -7,19 +7,27 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from roleml.experiments.in_steps import has_local_steps
+from roleml.experiments.short_form.description import Description
 from roleml.experiments.short_form.options import FEDERATED
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
 from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
 from roleml.library.data.options import REBATCHED_PARTS
 from roleml.library.frameworks.table import ModelChoice
-from roleml.library.models.optimizers import BASE_LR, LOCAL_STEPS, takes_named_parameters
+from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
 
-def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool) -> list[str]:
-    """Return the value of `Study.needs` for a complete configuration, and its short form if it has one."""
+def needed_features(
+    config: Mapping[str, Any], short: Any, *, has_weights: bool, sampled: Description | None = None
+) -> list[str]:
+    """Return the value of `Study.needs` for a complete configuration, and its short form if it has one.
+
+    `sampled` has the facts that the submitter's sample has shown.
+    """
+    draws = sampled is not None and sampled.draws_without_workers
     roles = roles_in(config)
     models = [value_at(role, "impl", "model") for role in roles]
     choices = [ModelChoice.of_handwritten(model) for model in models if isinstance(model, Mapping)]
@@ -27,7 +35,8 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
         "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),
-        "secret augmentation": any(map(_augments_records_without_workers, roles)),
+        "secret augmentation": any(_augments_records_without_workers(role, draws=draws) for role in roles),
+        "stored streams": sampled is not None and sampled.needs_stored_streams,
         "test_only": "tester" in map(class_of, roles),
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
@@ -38,7 +47,7 @@ def needed_features(config: Mapping[str, Any], short: Any, *, has_weights: bool)
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},
-        "local_steps": any(each.names[-1] == LOCAL_STEPS for each in values_in(config)),
+        "local_steps": has_local_steps(config),
     }
     features = [feature for feature, needed in is_needed.items() if needed]
     features += _later_round_options(value_at(short, FEDERATED) or {})
@@ -66,10 +75,11 @@ def _sums_scores_of_images(roles: list[Any]) -> bool:
     return False
 
 
-def _augments_records_without_workers(role: Any) -> bool:
+def _augments_records_without_workers(role: Any, *, draws: bool) -> bool:
     """Return True if an earlier site would augment protected records with the run's public seed."""
     return class_of(role) == "record-trainer" and any(
-        options.get("augment") and not options.get("loader_workers") for options in readings_in(role)
+        (draws or options.get("augment")) and not options.get("loader_workers")
+        for options in readings_in(role)
     )
 
 

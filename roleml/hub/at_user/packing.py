@@ -178,9 +178,8 @@ class Draft:
                 used = own_code(experiment.sources, {**local, "script": str(script or "")})
             files, arrays = self._source_files(config, attachments.objects, experiment.sources, script)
             weights = attachments.weights | arrays
-            needs = needed_features(config, experiment.short, has_weights=bool(weights))
-            if is_generated and experiment.description.needs_stored_streams:
-                needs.append("stored streams")
+            sampled = experiment.description if is_generated else None
+            needs = needed_features(config, experiment.short, has_weights=bool(weights), sampled=sampled)
 
         # 2. Describe the run for the hub and the sites.
         config, must_apply = _split_off_must_apply(config)

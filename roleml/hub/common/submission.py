@@ -12,14 +12,14 @@ from typing import Any
 
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import CONDUCTOR, Experiment
+from roleml.experiments.in_steps import has_local_steps, with_reading_in_steps
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import HUB, from_mapping
 from roleml.hub.common.signatures import sign
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.types import validate_run_spec_template
-from roleml.library.data.options import IN_STEPS, SHUFFLED_AS
-from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.data.options import SHUFFLED_AS
 from roleml.library.models.sent_weights import WEIGHTS_NAME
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError
@@ -185,7 +185,7 @@ class Study:
         """
         left_out = set(self.actors) - hosts.keys()
         ranks = self._ranks(hosts)
-        has_steps = any(each.names[-1] == LOCAL_STEPS for each in values_in(self.config))
+        has_steps = has_local_steps(self.config)
         configs = {}
         for name, config in self.experiment(hosts).complete_configs().items():
             if name in left_out:
@@ -200,8 +200,8 @@ class Study:
                 configs[name] = replaced(configs[name], place, self.must_apply[name])
             if name in ranks:
                 configs[name]["roles"] = _with_shuffling_of(ranks[name], configs[name]["roles"])
-            if has_steps:
-                configs[name]["roles"] = _with_reading_in_steps(configs[name]["roles"])
+            if has_steps:  # a submitter cannot write it, since earlier sites would refuse it
+                configs[name]["roles"] = with_reading_in_steps(configs[name]["roles"])
         return configs
 
     def configs_for(self, machine: str, hosts: Mapping[str, str]) -> dict[str, dict[str, Any]]:
@@ -343,15 +343,6 @@ def _with_shuffling_of(client: int, roles: Mapping[str, Any]) -> Mapping[str, An
     for name, role in list(roles.items()):
         if value_at(role, "impl", "dataset", "constructor") == "data":
             roles = replaced(roles, (name, "impl", "dataset", "constructor_args", SHUFFLED_AS), client)
-    return roles
-
-
-def _with_reading_in_steps(roles: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return roles whose readers' streams may have no end. A submitter cannot tell earlier sites so."""
-    for name, role in list(roles.items()):
-        for key, element in (value_at(role, "impl") or {}).items():
-            if value_at(element, "constructor") == "data" and value_at(element, "constructor_args", "reader"):
-                roles = replaced(roles, (name, "impl", key, "constructor_args", IN_STEPS), True)
     return roles
 
 

@@ -9,7 +9,7 @@ import logging
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -154,6 +154,16 @@ def data_caveats(asker: Role, actors: Iterable[str]) -> list[Caveat]:
         for actor, caveats in sorted(_ask_journals(asker, actors, "caveats", list).items())
         for caveat in read_caveats(caveats)
     ]
+
+
+def earlier_actors(asker: Role, actors: Collection[str]) -> tuple[set[str], set[str]]:
+    """Return those actors that have 2fab5f2 or an earlier release, and those that have exactly 2fab5f2.
+
+    The services that their journals lack tell them apart.
+    """
+    silent = set(actors) - _ask_journals(asker, actors, "caveats", list).keys()
+    earlier = set(data_set_names(asker, silent))  # the others have gone offline
+    return earlier, set(_ask_journals(asker, earlier, "warnings", dict))
 
 
 def warnings_so_far(asker: Role, actors: Iterable[str]) -> list[LogLine]:

@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.core.role.base import Role
 from roleml.hub.common.messages import Assignment
-from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.caveats import Caveat
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text
@@ -30,19 +30,16 @@ def caveats_of_testers(roles: Iterable[Role]) -> list[Caveat]:
 
 def caveats_of_site(roles: Collection[Role]) -> list[Caveat]:
     """Return the caveats that follow from the data of a site with these roles."""
-    caveats = caveats_of_testers(roles)
-    if any(map(_tests_first_items, roles)):
-        caveats.append(Caveat(CaveatKind.FIRST_ITEMS_TESTED))
-    return caveats
+    return [*caveats_of_testers(roles), *(caveat for role in roles for caveat in _stream_caveats(role))]
 
 
-def _tests_first_items(role: Any) -> bool:
-    """Return True if a role trains on a stream whose first items are its validation or test part."""
+def _stream_caveats(role: Any) -> list[Caveat]:
+    """Return the caveats of the stream on which a role trains, if it has one."""
     if not getattr(getattr(role, "dataset", None), "implemented", False):
-        return False
+        return []
     batches = role.dataset()
     is_stream = is_instance_by_name(batches, "roleml.library.data.stream_batches", "StreamBatches")
-    return is_stream and bool(batches.dataset.data.tests_first_items)
+    return batches.dataset.data.stream_caveats if is_stream else []
 
 
 def _testers_among(roles: Iterable[Role]) -> list[Any]:

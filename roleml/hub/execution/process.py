@@ -22,11 +22,13 @@ from typing import Any, NoReturn
 
 from roleml.core.actor import rng_state
 from roleml.core.actor.actor import Actor
+from roleml.core.actor.checkpoints import read_saved_roles
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
 from roleml.core.logs import logged_warnings
 from roleml.experiments.experiment import CONDUCTOR
+from roleml.experiments.in_steps import began_in_steps, with_reading_in_steps
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
 from roleml.hub.common.checksums import PartChecksum
 from roleml.hub.common.messages import HUB, Assignment
@@ -270,6 +272,8 @@ class RunProcess:
             if settings.script and runs_script(config):  # it may have relative paths
                 own["workdir"] = Path(settings.script).parent
             self._local[name] = with_local_paths(config, settings, self._study, results)
+            if settings.name != HUB and began_in_steps(read_saved_roles(self._folder, name)):
+                self._local[name] = with_reading_in_steps(self._local[name])
             builder = _Builder()
             builder.only_sums = self._only_sums
             builder.settings = settings

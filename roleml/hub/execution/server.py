@@ -28,12 +28,18 @@ from roleml.hub.execution.journal import (
     data_caveats,
     data_checksums,
     data_set_names,
+    earlier_actors,
     last_entries,
     omissions_of,
     warnings_so_far,
 )
 from roleml.hub.execution.supervisor import Job
-from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
+from roleml.hub.site_rules.caveats import (
+    earlier_site_caveats,
+    rare_row_caveats,
+    rare_value_caveats,
+    trained_row_caveats,
+)
 from roleml.hub.site_rules.proposal import is_class, roles_in
 from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
@@ -173,6 +179,8 @@ class Server(ExitStack):
         may_have_streams = "reader" in self._study.needs
         if may_have_streams or any(is_class(role, "tester") for role in roles_in(self._study.config)):
             self._data_caveats = data_caveats(conductor, online)
+        if may_have_streams:
+            self._data_caveats += earlier_site_caveats(self._study, *earlier_actors(conductor, online))
         sent = total_in(answers)
         warnings = logged_warnings.texts()
         changed = self._run.details.get(CHANGED_SITES)

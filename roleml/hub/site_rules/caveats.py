@@ -53,6 +53,30 @@ def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Cave
     return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)]
 
 
+def earlier_site_caveats(study: Study, earlier: Collection[str], unstoring: Collection[str]) -> list[Caveat]:
+    """Return the caveats of a training with a `reader` whose datasets the submitter may not have seen.
+
+    The `earlier` sites have no secret augmentation, and the `unstoring` ones never store a stream.
+    """
+    roles = [
+        role
+        for role in roles_in(study.config)
+        if class_of(role) != "tester" and is_named(value_at(role, "impl", "dataset", "constructor"), "data")
+    ]
+    if any(class_of(role) == "record-trainer" for role in roles):  # noise for records refuses their streams
+        kind = CaveatKind.AUGMENTATION_MAY_BE_PUBLIC
+        return [Caveat(kind, sites=tuple(sorted(earlier)))] if earlier else []
+    may_have_stored_format = bool(value_at(study.short, "federated", "start_from"))
+    lacks_sample = any(
+        may_have_stored_format or not value_at(reading, "schema", "samples")
+        for reading in readings_in(roles)
+        if not value_at(reading, "schema", "inputs")  # only a table has them
+    )
+    if unstoring and lacks_sample and "local_steps" not in study.needs:
+        return [Caveat(CaveatKind.STREAMS_MAY_BE_UNSTORED, sites=tuple(sorted(unstoring)))]
+    return []
+
+
 def _may_predict_classes(study: Study) -> bool:
     """Return False if a run's configuration shows that it has no model, or one without classes."""
     roles = roles_in(study.config)

@@ -35,6 +35,7 @@ from roleml.library.data.held_out_clients import held_out_paths
 from roleml.library.data.options import STORED_DECISIONS
 from roleml.library.data.parts import Parts
 from roleml.library.data.sources import Array, Piece, Source, blocks
+from roleml.library.data.streams import UnreadStreamsError
 from roleml.library.data.strings import key_of
 from roleml.library.data.tables.source import TableSource, is_pandas_index
 from roleml.library.data.workers import Job
@@ -137,10 +138,13 @@ def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] |
         return {} if RESTARTS_EACH_PASS in stored else {RESTARTS_EACH_PASS: True}
     if reading.get("loader_workers"):
         return {}
-    with suppress(ValueError):  # the caller reads the data again, and reports it
-        if LOADS_AS_RELEASED in read_configured(reading).decisions:
-            return {LOADS_AS_RELEASED: True}
-    return {}
+    try:
+        data = read_configured(reading, stops_at_streams=True)  # a stream may have only one reading
+    except UnreadStreamsError:
+        return {LOADS_AS_RELEASED: True}
+    except ValueError:  # the caller reads the data again, and reports it
+        return {}
+    return {LOADS_AS_RELEASED: True} if LOADS_AS_RELEASED in data.decisions else {}
 
 
 def released_test_checksum(data: Data) -> str:

@@ -9,17 +9,19 @@ import copy
 import logging
 import math
 import os
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.cache import Cache
 from roleml.library.data.decisions import (
     LOADS_AS_RELEASED,
@@ -50,7 +52,7 @@ from roleml.library.data.shown_warnings import not_warning
 from roleml.library.data.site_rules import apply_min_count, require_client, without_rare_values
 from roleml.library.data.sources import LEFT_OUT, Array, Quoting, Source, blocks
 from roleml.library.data.stream_batches import StreamBatches
-from roleml.library.data.streams import divides_anew
+from roleml.library.data.streams import UnreadStreamsError, divides_anew
 from roleml.library.data.strings import some
 from roleml.library.data.tables.inputs import describe_input_columns
 from roleml.library.data.tables.source import TableSource
@@ -66,6 +68,15 @@ from roleml.shared.named import Named, with_objects
 __all__ = ["Data", "batches", "not_warning", "read", "read_configured", "shared", "table"]
 
 logger = logging.getLogger("roleml.data")
+
+#: the attribute of `Data` with the function that reads their streams, as long as these are unread
+_READ_LATER = "_read_later"
+#: the attributes that `Data` lack until then
+_READ_ATTRIBUTES = (
+    *("name", "source", "options", "targets", "warnings", "rebatched_parts", "parts", "clients", "schema"),
+    *("_division_error", "_given", "_samples", "_take", "_inputs_error"),
+)
+_read_later_lock = threading.RLock()
 
 
 class Data:
@@ -116,6 +127,13 @@ class Data:
             )
         self.schema = replace(self.schema, shape=shape)
         self._inputs_error = self._missing_inputs_error()
+
+    if not TYPE_CHECKING:  # else each misspelt attribute would pass
+
+        def __getattr__(self, name: str) -> Any:
+            if name in _READ_ATTRIBUTES:
+                read_streams(self, in_steps=False)
+            return object.__getattribute__(self, name)
 
     def collected(self) -> Data:
         """Return these data with an index for each sample. Streams are read to their end for that."""
@@ -389,17 +407,24 @@ class Data:
         return bool((self.source.parts[held_out] == PARTS.index("train")).any())
 
     @property
-    def tests_first_items(self) -> bool:
-        """True if the samples for validation or test come from only the beginning of a stream."""
-        if not self.source.is_streamed:
-            return False
-        return self.holds_out_samples and any(each.are_first for each in self.source.datasets.of_streams)
+    def stream_caveats(self) -> list[Caveat]:
+        """The caveats for samples of validation and test that come from a stream which each pass reads."""
+        if not (self.source.is_streamed and self.holds_out_samples):
+            return []
+        stored = self.source.datasets.of_streams
+        applies = {
+            CaveatKind.FIRST_ITEMS_TESTED: any(each.are_first for each in stored),
+            CaveatKind.TESTED_ITEMS_UNRECOGNISED: any(each.are_unrecognisable for each in stored),
+        }
+        return [Caveat(kind) for kind in applies if applies[kind]]
 
     @property
     def needs_stored_streams(self) -> bool:
-        """True if the parts or the order of these data rest on streams that are stored whole."""
+        """True if the parts or the order of these data rest on a search for the end of their streams."""
         datasets = self.source.datasets
-        if datasets is None or datasets.are_streams or not datasets.of_streams:
+        if datasets is None or not datasets.of_streams:
+            return False
+        if datasets.are_streams and not any(each.may_shuffle for each in datasets.of_streams):
             return False
         return self.options.shuffle or self.holds_out_samples
 
@@ -575,7 +600,8 @@ _BATCH_OPTIONS = {each.name for each in fields(BatchOptions)} - {"transforms"}
 def read(source: Any, **options: Any) -> Data:
     """Read data, split them for training, validation and testing, and divide them among clients.
 
-    Files are read once in a process, and again if they have changed.
+    Files are read once in a process, and again if they have changed. The clients' streams are read when the
+    result is first used, since a training with `local_steps` must not look for their end.
 
     Args:
         source: the path of images, a table, or a folder of them; `(x, y)`; a table of pandas or polars; a
@@ -587,9 +613,29 @@ def read(source: Any, **options: Any) -> Data:
         FileNotFoundError: a path does not exist.
         ValueError: the data cannot be read, are ambiguous, or do not fit an option.
     """
-    return _read_cached(
-        source, options, anew=not (isinstance(source, str | os.PathLike) or _are_files(source))
-    )
+    anew = not (isinstance(source, str | os.PathLike) or _are_files(source))
+    try:
+        return _read_cached(source, options, anew=anew, stops_at_streams=IN_STEPS not in options)
+    except UnreadStreamsError as stopped:
+        data = Data.__new__(Data)
+        vars(data)[_READ_LATER] = partial(_read_stopped, source, options, stopped)
+        return data
+
+
+def _read_stopped(source: Any, options: dict[str, Any], stopped: UnreadStreamsError, **further: Any) -> Data:
+    return _read_cached(source, options | further, anew=True, stopped=stopped)
+
+
+def read_streams(data: Data, *, in_steps: bool, loads_as_released: bool = False) -> None:
+    """Complete a result of `read` whose streams are unread. For the two ways, see `open_source`."""
+    further: dict[str, Any] = {IN_STEPS: in_steps}
+    if loads_as_released:
+        further[STORED_DECISIONS] = decisions_as_text({LOADS_AS_RELEASED: True})
+    with _read_later_lock:
+        attributes = vars(data)
+        if _READ_LATER in attributes:
+            attributes.update(vars(attributes[_READ_LATER](**further)))
+            del attributes[_READ_LATER]
 
 
 def _are_files(source: Any) -> bool:
@@ -608,16 +654,17 @@ def shared(source: Any, **options: Any) -> Data:
     return _read_cached(source, options, anew=False)
 
 
-def read_configured(reading: Mapping[str, Any]) -> Data:
+def read_configured(reading: Mapping[str, Any], *, stops_at_streams: bool = False) -> Data:
     """Read the data that a run configuration describes, or reuse them from this process's cache.
 
     `reading` has the keyword arguments of `read`, such as `{"source": "a.csv", "target": "price"}`.
+    For `stops_at_streams`, see `with_stored_streams`.
     """
     options = dict(reading)
     source = options.pop("source", None)
     if isinstance(with_objects(source), Data):  # these data have their seed
         options.pop("seed", None)
-    return shared(source, **options)
+    return _read_cached(source, options, anew=False, stops_at_streams=stops_at_streams)
 
 
 def batches(
@@ -634,7 +681,7 @@ def batches(
     if not isinstance(source, Data):  # else they have their seed
         options["seed"] = seed
     if client is None:
-        data = read(source, **options)
+        data = read(source, **{IN_STEPS: False, **options})
     else:
         data = shared(source, **options)
     own = data.batches(part, client)
@@ -653,11 +700,18 @@ def table(
     return batches(file, part, client, seed, **options)
 
 
-def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
+def _read_cached(
+    source: Any,
+    arguments: dict[str, Any],
+    *,
+    anew: bool,
+    stops_at_streams: bool = False,
+    stopped: UnreadStreamsError | None = None,
+) -> Data:
     """Load and split a path or object with the keyword `arguments` of `read`, using this process's cache.
 
     `anew` forces loading it again. If `source` is already a `Data`, return a copy with the new batch
-    options, and raise ValueError if any other option differs.
+    options, and raise ValueError if any other option differs. For the last two arguments, see `open_source`.
     """
     token = source.token if isinstance(source, Named) else None
     reader_token = getattr(arguments.get("reader"), "token", None)
@@ -669,6 +723,8 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
     stored_decisions = arguments.pop(STORED_DECISIONS, None)
     in_steps = arguments.pop(IN_STEPS, False)
     rebatched_parts = arguments.pop(REBATCHED_PARTS, ())
+    if isinstance(source, Data):
+        read_streams(source, in_steps=in_steps)
     if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
         arguments = {**vars(source.options), **arguments}
         source = source._given
@@ -696,7 +752,16 @@ def _read_cached(source: Any, arguments: dict[str, Any], *, anew: bool) -> Data:
         old_ways = {way: decisions.get(way, False) for way in ways}
         findings_key = [reader_token, options.reader, old_ways, in_steps]
         findings = partial(_findings_cache.get, sources, findings_key, dict, anew=anew, known_as=known_as)
-        load = partial(open_source, source, options, findings=findings, in_steps=in_steps, **old_ways)
+        load = partial(
+            open_source,
+            source,
+            options,
+            findings=findings,
+            in_steps=in_steps,
+            stops_at_streams=stops_at_streams,
+            stopped=stopped,
+            **old_ways,
+        )
         samples = _source_cache.get(sources, [*read_key, old_ways], load, anew=anew, known_as=known_as)
         division_key = {key: value for key, value in vars(options).items() if key not in _BATCH_OPTIONS}
         parts = decisions.get("parts")

@@ -42,6 +42,10 @@ logger = logging.getLogger("roleml.data")
 _MOST_PERSISTENT_WORKERS = 32
 #: After a batch with larger targets, freed memory goes back to the system.
 _TRIMMED_FROM_BYTES = 2 << 20
+BEGAN_WITH_FIRST_ITEMS = (
+    "this run began to read its stream in each pass, and the whole stream has another test part; to continue "
+    "it, add 'in_steps: true' to the options of all parts of its data"
+)
 _SKIPS_ITEMS = (
     "the items that are None are skipped, but count for a client's size; remove 'classes' to find them first"
 )
@@ -364,11 +368,8 @@ class Batches(DatasetBatchView):
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore a result of `state_dict`."""
-        if "position" in state_dict:  # a site stores no decisions about its data
-            raise ValueError(
-                "this run began to read its stream in each pass, and the stored stream has another test "
-                "part; finish the run with the version of RoleML that began it, or begin a new one"
-            )
+        if "position" in state_dict:
+            raise ValueError(BEGAN_WITH_FIRST_ITEMS)
         super().load_state_dict(state_dict)
         self.__passes = state_dict.get("passes", 0)
 

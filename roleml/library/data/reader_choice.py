@@ -41,7 +41,7 @@ from roleml.library.data.object_reader import image_column, is_itemised, read_ob
 from roleml.library.data.options import PARTS, DataOptions
 from roleml.library.data.site_rules import refuse_column_rule
 from roleml.library.data.sources import Piece, Source, extra
-from roleml.library.data.streams import is_stream, with_stored_streams
+from roleml.library.data.streams import UnreadStreamsError, is_stream, with_stored_streams
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
@@ -67,6 +67,8 @@ def open_source(
     loads_as_released: bool = False,
     restarts_each_pass: bool = False,
     in_steps: bool = False,
+    stops_at_streams: bool = False,
+    stopped: UnreadStreamsError | None = None,
     findings: Callable[[], dict[Any, Any]] = dict,
 ) -> Source:
     """Load a path or object with the reader that fits it, and return all samples, not yet split or divided.
@@ -74,7 +76,8 @@ def open_source(
     If the options `validation` and `test` name further data, their samples are included. Their files are
     taken out of the training data, unless a continued run of an earlier release `trains_on_held_out`.
     For `loads_as_released` and `restarts_each_pass`, see `compat.py`, and for `findings`, see `ScanRules`.
-    A training `in_steps` does not look for the end of a stream.
+    A training `in_steps` does not look for the end of a stream. For `stops_at_streams`, see
+    `with_stored_streams`. A reading that has `stopped` goes on without calling the user's functions again.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -87,15 +90,26 @@ def open_source(
     if listed_paths and len(listed_paths) < len(source):
         source = [piece.content for piece in listed_paths]
         roots[0] = Piece(source)
-    if options.reader is not None:
-        roots = [piece for each in roots for piece in _read_with(options.reader, each)]
     warnings: list[str] = []
-    pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
-    pieces = _without_held_out_files(pieces, excluded, options)
+    if stopped is None:
+        if options.reader is not None:
+            roots = [piece for each in roots for piece in _read_with(options.reader, each)]
+        pieces = [piece for each in roots for piece in _expand(each, options, warnings)]
+        pieces = _without_held_out_files(pieces, excluded, options)
+    else:
+        pieces = stopped.pieces
+        warnings += stopped.warnings
     for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
     if not loads_as_released:
         may_store_whole = not (in_steps or restarts_each_pass)
-        pieces = with_stored_streams(pieces, options, findings, warnings, may_store_whole=may_store_whole)
+        pieces = with_stored_streams(
+            pieces,
+            options,
+            findings,
+            warnings,
+            may_store_whole=may_store_whole,
+            stops_at_streams=stops_at_streams,
+        )
     warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):
         raise ValueError(

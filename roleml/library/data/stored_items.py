@@ -25,6 +25,8 @@ Spans = dict[int, tuple[int, int]]
 MOST_ITEMS = 100_000
 MOST_SIZED_ITEMS = 1_000_000
 MOST_BYTES = 1 << 30
+#: the factor of these limits for a stream that may have no second reading
+_READ_ONCE_FACTOR = 10
 #: the system maps at least so much of a file for one access
 _MAPPED_AT_ONCE_BYTES = 1 << 16
 
@@ -44,6 +46,10 @@ class StoredItems:
         self.are_first = False
         #: True if the option `shuffle` applies to that stream
         self.may_shuffle = False
+        #: True if that stream changes both its order and its items, so that none of these is found again
+        self.are_unrecognisable = False
+        #: True if the search for that stream's end has used up items, unless the stream can begin anew
+        self.needs_restart = False
 
     def __len__(self) -> int:
         return len(self._spans)
@@ -85,29 +91,44 @@ def _release_pages(content: Any) -> None:
 
 
 def read_whole(streams: Mapping[int, Any]) -> dict[int, StoredItems]:
-    """Store all items of these numbered streams, and stop at the first stream that exceeds the limits."""
+    """Store all items of these numbered streams.
+
+    After the first stream that exceeds the limits, only those are tried that may have no second reading.
+    """
     spans = {}
+    is_exceeded = False
     with SpooledArray() as store:
         for number, stream in streams.items():
+            if is_exceeded and not _holds_iterator(stream):
+                continue
             with rng_state.seeded("stream train"):
                 written = _write_within_limits(stream, store)
             if written is None:
-                break
-            spans[number] = written
+                is_exceeded = True
+            else:
+                spans[number] = written
         content = store.array(np.uint8)
     return {number: StoredItems(content, each) for number, each in spans.items()}
+
+
+def _holds_iterator(stream: Any) -> bool:
+    """Return True if a stream, or one of its attributes, is an iterator, such as an open file or a cursor."""
+    return any(isinstance(each, Iterator) for each in (stream, *vars(stream).values()))
 
 
 def _write_within_limits(stream: Any, store: SpooledArray) -> Spans | None:
     """Store all items of a stream. Return None if it is too long for that."""
     length = len(stream) if hasattr(stream, "__len__") else 0
-    if length > MOST_SIZED_ITEMS:
+    factor = _READ_ONCE_FACTOR if _holds_iterator(stream) else 1
+    if length > factor * MOST_SIZED_ITEMS:
         return None
-    progress = ScanProgress(length or MOST_ITEMS, "items at most")
+    most_items = max(length, factor * MOST_ITEMS)
+    noun = "items" if length else "items at most (an endless stream needs 'local_steps' or 'in_steps')"
+    progress = ScanProgress(length or most_items, noun)
     spans = {}
     for place, item in enumerate(stream):
         spans[place] = store.add(pickle_item(item))
-        if place >= max(length, MOST_ITEMS) or spans[place][1] > MOST_BYTES:
+        if place >= most_items or spans[place][1] > factor * MOST_BYTES:
             return None
         progress.add(1)
     return spans
@@ -122,18 +143,23 @@ class SecondReading(Enum):
     OTHERS = auto()
 
 
+def reopen(stream: Any) -> Iterator[Any] | None:
+    """Return the items of a stream that was read to its end, or None if it does not begin anew."""
+    try:
+        items = iter(stream)
+        first = list(islice(items, 1))
+    except (OSError, RuntimeError, ValueError):  # such as a file that the first reading has closed
+        return None
+    return chain(first, items) if first else None
+
+
 def read_again(stream: Any, stored: StoredItems) -> SecondReading:
     """Read a stream with other random numbers, up to the first item that its stored reading lacks."""
     expected = stored.hashes()
     remaining = Counter(expected)
     found = []
     with rng_state.seeded("stream again"):
-        try:
-            items = iter(stream)
-            first = list(islice(items, 1))
-        except (OSError, RuntimeError, ValueError):  # such as a file that the first reading has closed
-            return SecondReading.NONE
-        for item in chain(first, items):
+        for item in reopen(stream) or ():
             content = _hash(pickle_item(item))
             if not remaining[content]:
                 return SecondReading.OTHERS

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import pickle
 import random
@@ -15,11 +14,13 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
-from roleml.library.data.loading import Batches, Share, with_field_names
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.data.loading import BEGAN_WITH_FIRST_ITEMS, Batches, Share, with_field_names
 from roleml.library.data.object_reader import stack_pairs
-from roleml.library.data.options import BatchOptions
+from roleml.library.data.options import SOUGHT_END, BatchOptions
 from roleml.library.data.pickling import pickle_item
-from roleml.library.models.arrays import as_array, leaves
+from roleml.library.data.stored_items import reopen
+from roleml.library.data.streams import hash_of, have_same_label
 from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.data")
@@ -28,6 +29,10 @@ logger = logging.getLogger("roleml.data")
 _SUSPICIOUS_BATCHES = 10_000
 #: the size of the buffer in which an epoch shuffles a stream's items
 _SHUFFLED_BYTES = 16 << 20
+_LOST_ITEMS = (
+    "a stream is too long to be stored and cannot begin anew, so the training would lack its first items; "
+    "let its __iter__ begin anew each time, or use a dataset with an index"
+)
 _SKIPS_EQUAL_ITEMS = (
     "the training skips further items of a stream that equal one for validation or test. If different "
     "samples can be equal, as with yes/no columns, pass separate data as 'validation' and 'test'"
@@ -44,14 +49,24 @@ class _TrainingItems:
         self._stored = stored_items.dataset
         self.stream = self._stored.stream
         self.may_shuffle = self._stored.may_shuffle
+        self._needs_restart = self._stored.needs_restart
+        self._options = share.data.options
         is_trained = np.isin(share.datasets.offsets[number] + np.arange(len(stored_items)), share.indices)
         self._held_out = {self._stored.places[index] for index in stored_items.indices[~is_trained]}
 
     @cached_property
     def _hashes(self) -> dict[int, bytes]:
-        return {place: _hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
+        return {place: hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
 
     def __iter__(self) -> Iterator[Any]:
+        yield from self._without_held_out()
+        if self._needs_restart:
+            with rng_state.preserved():
+                if reopen(self.stream) is None:
+                    raise ValueError(_LOST_ITEMS)
+            self._needs_restart = False
+
+    def _without_held_out(self) -> Iterator[Any]:
         """Know a held-out item by its place, and by its content, since a stream may shuffle or repeat."""
         if not self._held_out:
             yield from (item for item in self.stream if item is not None)
@@ -60,11 +75,17 @@ class _TrainingItems:
         known = set(hashes.values())
         only_held_out = known - {each for place, each in hashes.items() if place not in self._held_out}
         has_same_order = True
+        moves_labels = False
+        not_found = set(only_held_out)
         skipped = 0
         for place, item in enumerate(self.stream):
-            content = _hash_of(item)
-            if place in hashes and content != hashes[place] and content in known:
-                has_same_order = False
+            content = hash_of(item)
+            not_found.discard(content)
+            if place in hashes and content != hashes[place]:
+                has_same_order = has_same_order and content not in known
+                if not (moves_labels or self._stored.are_unrecognisable):
+                    stored = self._stored[int(np.searchsorted(self._stored.places, place))]
+                    moves_labels = not have_same_label(item, stored, self._options)
             is_held_out = content in only_held_out or (has_same_order and place in self._held_out)
             if is_held_out:
                 skipped += 1
@@ -72,6 +93,8 @@ class _TrainingItems:
                     warn_once(logger, _SKIPS_EQUAL_ITEMS)
             elif item is not None:
                 yield item
+        if moves_labels and not_found:
+            warn_once(logger, str(Caveat(CaveatKind.TESTED_ITEMS_UNRECOGNISED)))
 
 
 def _shuffle_in_buffer(items: Iterator[Any], generator: random.Random) -> Iterator[Any]:
@@ -87,14 +110,6 @@ def _shuffle_in_buffer(items: Iterator[Any], generator: random.Random) -> Iterat
             yield pickle.loads(drawn)
     generator.shuffle(buffer)
     yield from map(pickle.loads, buffer)
-
-
-def _hash_of(item: Any) -> bytes:
-    digest = hashlib.sha256()
-    for value in leaves(item):
-        is_array = hasattr(value, "shape") or hasattr(value, "getbands")
-        digest.update(as_array(value).tobytes() if is_array else f"{value!r},".encode(errors="replace"))
-    return digest.digest()
 
 
 class StreamBatches(Batches):
@@ -131,10 +146,15 @@ class StreamBatches(Batches):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the place in the stream."""
-        return {"pass": self._pass, "position": self._position, "samples": len(self)}
+        state = {"pass": self._pass, "position": self._position, "samples": len(self)}
+        if any(stream.may_shuffle for stream in self._streams):
+            state[SOUGHT_END] = True
+        return state
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Continue at a stored place. The next batch has to read and skip the items before it."""
+        if SOUGHT_END in self.state_dict() and SOUGHT_END not in state_dict:
+            raise ValueError(BEGAN_WITH_FIRST_ITEMS)
         if state_dict != self.state_dict():
             self._pass = state_dict["pass"]
             self._position = state_dict["position"]

@@ -1,12 +1,14 @@
 """The stored items that stand for each client's stream.
 
 Streams that end, and do not change from pass to pass, are stored whole, and so become ordinary datasets. Of
-other streams, a sample is stored, from which the guesses and the parts for validation and test come.
-`stream_batches.py` reads such a stream in each pass.
+other streams, one reading or a sample is stored, from which the guesses and the parts for validation and test
+come. `stream_batches.py` reads such a stream in each pass.
 """
 
 from __future__ import annotations
 
+import copy
+import hashlib
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
@@ -26,7 +28,7 @@ from roleml.library.data.scans import label_without_tensor
 from roleml.library.data.sources import Piece, SpooledArray
 from roleml.library.data.stored_items import SecondReading, Spans, StoredItems, read_again, read_whole
 from roleml.library.floors import floors
-from roleml.library.models.arrays import leaves
+from roleml.library.models.arrays import as_array, leaves
 from roleml.library.models.fields import LABELS
 from roleml.shared.errors import option_error
 
@@ -50,9 +52,18 @@ _SAME_IN_EACH_EPOCH = (
     "'prefetch' to get new ones"
 )
 _TOO_LONG = (
-    "a stream is too long to be stored, so each pass reads it again, and shuffles only neighbouring items. "
-    "If it cannot begin anew, it has lost the items that were read to look for its end"
+    "a stream is too long to be stored, so each pass reads it again, and shuffles only neighbouring items"
 )
+_SEEMS_SORTED = "a stream seems sorted by class, and cannot be shuffled as a whole; shuffle its source"
+
+
+class UnreadStreamsError(Exception):
+    """The clients have streams, and the caller has asked to stop before any item of them is used up."""
+
+    def __init__(self, pieces: list[Piece], warnings: list[str]) -> None:
+        super().__init__(pieces, warnings)
+        self.pieces = pieces
+        self.warnings = warnings
 
 
 def is_stream(data: Any) -> bool:
@@ -78,6 +89,7 @@ def with_stored_streams(
     warnings: list[str],
     *,
     may_store_whole: bool,
+    stops_at_streams: bool,
 ) -> list[Piece]:
     """Replace each stream by its `StoredItems`, if each client has its own stream.
 
@@ -86,6 +98,7 @@ def with_stored_streams(
 
     Raises:
         ValueError: an option or a site's rule does not work with streams.
+        UnreadStreamsError: `stops_at_streams` is set, and there is more than one way to read the streams.
     """
     training = [piece for piece in pieces if piece.part in (None, "train")]
     streams = [piece for piece in training if is_stream(piece.content)]
@@ -101,6 +114,9 @@ def with_stored_streams(
             raise ValueError(_CANNOT_BE_COUNTED)
     if options.loader_workers:
         raise option_error("loader_workers", "has no effect on a stream, which is read in order; remove it")
+    is_of_keras = any(isinstance(piece.content, KerasSamples) for piece in streams)
+    if stops_at_streams and not is_of_keras and floors().min_count <= 1:
+        raise UnreadStreamsError(pieces, warnings)
     if any(getattr(piece.content, "num_workers", 0) for piece in streams):
         warnings.append("a stream is read without its loader's workers, since its order would depend on them")
     known = findings()
@@ -186,7 +202,7 @@ def _with_items(piece: Piece, items: StoredItems) -> Piece:
 def _store_whole_or_samples(
     streams: dict[int, Any], options: DataOptions, warnings: list[str]
 ) -> dict[int, StoredItems]:
-    """Store these numbered training streams whole if that suits all of them, and else a sample of each."""
+    """Store these numbered training streams in place of all their passes, if that suits all of them."""
     whole = read_whole(streams)
     again = {at: read_again(streams[at], items) for at, items in whole.items()}
     changes = {SecondReading.OTHERS} if options.shuffle else {SecondReading.OTHERS, SecondReading.REORDERED}
@@ -200,12 +216,40 @@ def _store_whole_or_samples(
             if again[at] is SecondReading.REORDERED and options.shuffle:
                 items.sort_by_content()
         return whole
-    samples = _store_samples(streams | whole, options)
-    for at, items in samples.items():
+    samples = _store_samples({at: each for at, each in streams.items() if at not in whole}, options)
+    for items in samples.values():
         items.may_shuffle = True
-        if again.get(at) is not SecondReading.NONE:
-            items.stream = streams[at]
-    return samples
+        items.needs_restart = True
+    for at, items in whole.items():
+        items.stream = copy.copy(items) if again[at] is SecondReading.NONE else streams[at]
+        items.may_shuffle = True
+        items.are_unrecognisable = again[at] is SecondReading.OTHERS and _moves_labels(items, options)
+        spread = range(0, len(items), max(1, len(items) // STORED_ITEMS))
+        classes = [_class_of(items[index], options) for index in spread]
+        if len(items) > STORED_ITEMS and len(set(classes)) > 1 and _seem_sorted(classes):
+            warn_once(logger, _SEEMS_SORTED)
+    return samples | whole
+
+
+def _moves_labels(stored: StoredItems, options: DataOptions) -> bool:
+    """Return True if a stream begins with other labels than its whole stored reading."""
+    with rng_state.seeded("stream again"):
+        pairs = islice(zip(stored, stored.stream, strict=False), STORED_ITEMS)
+        return not all(have_same_label(first, second, options) for first, second in pairs)
+
+
+def have_same_label(first: Any, second: Any, options: DataOptions) -> bool:
+    """Return True if two items have the same target. An item with only one field is its own target."""
+    return hash_of(_label_of(first, options)) == hash_of(_label_of(second, options))
+
+
+def hash_of(item: Any) -> bytes:
+    """Return a hash of the values in an item."""
+    digest = hashlib.sha256()
+    for value in leaves(item):
+        is_array = hasattr(value, "shape") or hasattr(value, "getbands")
+        digest.update(as_array(value).tobytes() if is_array else f"{value!r},".encode(errors="replace"))
+    return digest.digest()
 
 
 def _store_samples(streams: dict[int, Any], options: DataOptions) -> dict[int, StoredItems]:
@@ -230,15 +274,20 @@ def _without_loader(data: Any) -> Any:
     return data.dataset if hasattr(data, "batch_sampler") else data
 
 
+def _label_of(item: Any, options: DataOptions) -> Any:
+    fields = fields_of(item)
+    keys = (*listed(options.target), *LABELS, *reversed(fields))
+    return next((fields[key] for key in keys if key in fields), None)
+
+
 def _class_of(item: Any, options: DataOptions) -> Any:
     """Return the label of an item if it may be a class, and else None."""
-    fields = fields_of(item)
-    if len(fields) < 2 or options.task not in (None, "classification"):
+    if len(fields_of(item)) < 2 or options.task not in (None, "classification"):
         return None
-    key = next(key for key in (*listed(options.target), *LABELS, *reversed(fields)) if key in fields)
-    if getattr(fields[key], "shape", ()):
+    label = _label_of(item, options)
+    if getattr(label, "shape", ()):
         return None
-    label = label_without_tensor(fields[key])
+    label = label_without_tensor(label)
     is_class = isinstance(label, int | str) or (isinstance(label, float) and label.is_integer())
     return label if is_class else None
 
@@ -251,8 +300,6 @@ def _seem_sorted(classes: list[Any]) -> bool:
 
 def _scanned_length(stream: Any, first_classes: list[Any], options: DataOptions) -> int:
     """Return how far a stream that begins with these classes is read, to find the others."""
-    if isinstance(stream, StoredItems):
-        return len(stream)
     if options.classes:
         return 0
     seems_sorted = _seem_sorted(first_classes)
@@ -290,9 +337,7 @@ def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> tup
             spans[place] = store.add(pickle_item(item))
         progress.add(1)
     if further and len(first_places) > 1 and _seem_sorted(classes):
-        warn_once(
-            logger, "a stream seems sorted by class, and cannot be shuffled as a whole; shuffle its source"
-        )
+        warn_once(logger, _SEEMS_SORTED)
     count = place + 1
     has_ended = count < STORED_ITEMS + further or (hasattr(stream, "__len__") and count >= len(stream))
     return {place: spans[place] for place in sorted({*drawn, *first_places.values()})}, has_ended
