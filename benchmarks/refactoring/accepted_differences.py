@@ -57,7 +57,7 @@ ACCEPTED: list[Accepted] = [
             "rounds/schedule",
             "rounds/validate-every",
             "rounds/accumulate",
-            "privacy/records",
+            "privacy/clients",
             "privacy/records-in-steps",
             "model/adam",
             "model/frozen",
