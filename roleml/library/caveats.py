@@ -34,6 +34,7 @@ class CaveatKind(str, Enum):
     NOT_CONVERGED = "not-converged"
     NOT_CONVERGED_UNSCALED = "not-converged-unscaled"
     FIT_APPROXIMATE = "fit-approximate"
+    SUM_LIMIT_EXCEEDED = "sum-limit-exceeded"
     FITS_AVERAGED = "fits-averaged"
     BALANCED_BY_CLIENT = "balanced-by-client"
     FIRST_ROUND_CHOSEN = "first-round-chosen"
@@ -66,6 +67,10 @@ _TEXTS = {
     CaveatKind.FIT_APPROXIMATE: (
         "the fit is approximate, so its weights may differ from the fit on all rows. That fit needs the "
         "exact mean of all clients in each round, without noise, a deadline, sampling or compressed updates"
+    ),
+    CaveatKind.SUM_LIMIT_EXCEEDED: (
+        "the secure sum has left out the clients whose updates exceed its 'limit', so the weights may be far "
+        "from the fit on all rows. Give 'secure-sum' 64 'bits' and a larger 'limit', or standardise the data"
     ),
     CaveatKind.FITS_AVERAGED: (
         "the model is an average of the clients' separate fits, and not the fit on all rows. It loses the "

@@ -167,6 +167,14 @@ def test_a_secure_sum_has_room_for_the_weights_of_a_large_target() -> None:
     assert not kinds(run)
 
 
+@pytest.mark.parametrize("architecture", ["server", "hierarchy"])
+def test_a_client_beyond_the_limit_of_a_secure_sum_gets_its_own_caveat(architecture: str) -> None:
+    x, y = TREATED[0]
+    options = {"updates": [{"secure-sum": {"limit": 10_000}}], "architecture": architecture, "rounds": 2}
+    run = train(LinearRegression(), [(x, 1000 * y), *[(x, y)] * 5], **options)
+    assert kinds(run) == ["sum-limit-exceeded"]
+
+
 def test_small_counts_of_a_poisson_regression_are_no_classes() -> None:
     counts = [(x, (y // 5).astype(int)) for x, y in TREATED[:2]]
     guessed, told = (train(PoissonRegressor(), counts, rounds=2, task=task) for task in (None, "regression"))

@@ -60,3 +60,21 @@ def test_arrays_without_scales_get_advice_that_works(
     assert stored.digest.has_converged == bool(normalize)
     advises = ["'normalize: true'" in str(caveat) for caveat in stored.digest.caveats]
     assert advises == ([] if normalize else [True])
+
+
+def test_sites_sum_the_weights_of_a_large_target_securely(tmp_path: Path, monkeypatch: Any) -> None:
+    for name, x in zip(NAMES, np.random.default_rng(0).normal(size=(3, 60)), strict=True):
+        rows = np.column_stack([x, 1e5 * x])
+        np.savetxt(tmp_path / f"{name}.csv", rows, "%f", ",", header="age,cost", comments="")
+    described = schema((), "cost", age="number") | {
+        "task": "regression",
+        "target_mean": [0.0],
+        "target_std": [1e5],
+    }
+    described["inputs"][0].update(mean=0.0, std=1.0)
+    options = {"model": "sklearn.linear_model.LinearRegression", "schema": described, "rounds": 2}
+    seen = Sites(tmp_path, monkeypatch, *NAMES).run(
+        {"federated": {**SUM, **ON_ALL_ROWS, **options}}, SAFE_RULES
+    )
+    assert (seen.reasons, seen.error) == ([], "")
+    assert federated.load(seen.folder).model.coef_ == pytest.approx([1e5], rel=1e-4)

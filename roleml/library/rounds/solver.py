@@ -10,6 +10,7 @@ from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
+from roleml.library.updates.secure import WIDER
 from roleml.library.updates.step import Stage
 
 if TYPE_CHECKING:
@@ -40,12 +41,15 @@ class Solver:
     #: the number of the latest rounds whose steps were all negligible
     calm_rounds: int = 0
     lacks_clients: bool = False
+    #: True if the last round lacks a client whose update was too large for the secure sum
+    exceeds_limit: bool = False
 
     def complete_round(self, model: EstimatorModel, current_round: Round) -> None:
         """Judge the mean that a round has left in the model, and apply the server's part of the penalty."""
         consensus = model.consensus
         assert consensus is not None
         self.lacks_clients = len(current_round.contributions) < consensus.clients
+        self.exceeds_limit = any(WIDER in reason for reason in current_round.failed.values())
         if not current_round.contributions:
             return
         before = self.mean
@@ -72,7 +76,9 @@ class Solver:
         kinds = []
         has_converged = self.calm_rounds >= _CALM_ROUNDS
         is_rounded = any(spec.cls.stage is Stage.ROUND for spec in updates.specs)
-        if not consensus.is_solver or self.lacks_clients or is_rounded:
+        if self.exceeds_limit:
+            kinds.append(CaveatKind.SUM_LIMIT_EXCEEDED)
+        elif not consensus.is_solver or self.lacks_clients or is_rounded:
             kinds.append(CaveatKind.FIT_APPROXIMATE)
         elif not consensus.has_scales:
             if not has_converged or consensus.may_have_stalled(self.mean):

@@ -28,6 +28,8 @@ from roleml.shared.errors import option_error
 #: the least standard deviation of a client's part of the noise, in units
 UNITS_OF_NOISE = 4
 FINER = "give it more 'bits' or a smaller 'limit'"
+#: A server recognises a client's error by these words, which released clients also use.
+WIDER = "give 'secure-sum' more 'bits' or a larger 'limit'"
 
 
 class SecureSum(Step):
@@ -89,7 +91,7 @@ class SecureSum(Step):
         if not largest_magnitude(change) * weight <= self.limit:
             raise ValueError(
                 f"a change of the model, times the client's weight, exceeds {self.limit:g}; unless the "
-                "training has diverged, give 'secure-sum' more 'bits' or a larger 'limit'"
+                f"training has diverged, {WIDER}"
             )
         update = np.empty(len(change), np.int64 if self.bits > 32 else np.int32)
         for start, block in blocks_of(change):
