@@ -69,7 +69,9 @@ def test_a_small_fleet_starts_works_loses_a_process_and_leaves_nothing(breakable
     assert run.subscriptions == 6 * 8
     # Each member has two roles with two queues, and an inbox. The hub has an inbox, a process two queues.
     assert run.held.queues == 6 * 5 + 1 + 3 * 2
-    assert run.held.exchanges == 6 * 4 + 4 + 2
+    assert (
+        run.held.exchanges == 6 * 5 + 5 + 2
+    )  # two for each event, and one for the roll calls of each source
     assert run.held.connections == 2 * 3
     assert run.uploaded_bytes < 1.1 * scale.PAYLOAD_BYTES
     assert run.waiting == 6 * 3

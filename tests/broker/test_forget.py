@@ -100,7 +100,7 @@ def test_all_queues_of_a_killed_actor_are_deleted(
     code, text = forget("lost", "nobody")
     assert (code, text.splitlines()[1]) == (0, "nobody: nothing to delete")
     assert text.startswith("lost: deleted ")
-    assert left(managed_node, managed_vhost, "lost") == []
+    assert left(managed_node, managed_vhost, "lost") == ["x.lost.@waiting"]  # the reader still follows it
     assert left(managed_node, managed_vhost, "reader")
 
 

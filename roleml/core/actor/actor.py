@@ -518,7 +518,8 @@ class BaseActor:
         *,
         wait: bool = True,
     ) -> Invocation:
-        awaits_start = self._parts.runnables.runs_here() and self._parts.starting.is_new(name)
+        _, thread_of_run = self._parts.runnables.threads.get(name, (None, None))
+        awaits_start = thread_of_run is threading.current_thread() and self._parts.starting.is_new(name)
         return self._parts.calls.call_task(
             name, target, channel_name, message, key, wait=wait, awaits_start=awaits_start
         )

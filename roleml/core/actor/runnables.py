@@ -34,7 +34,8 @@ class Runnables:
         self._ctx = ctx
         self._mailbox = mailbox
         self._stats = stats
-        self._threads: dict[str, tuple[Runnable, threading.Thread]] = {}
+        #: by name: each role with the thread of its run(); read only
+        self.threads: dict[str, tuple[Runnable, threading.Thread]] = {}
         #: by role whose run() has ended: its error
         self._ended: dict[str, str | None] = {}
         self._listeners: list[Callable[[str, BaseException | None], None]] = []
@@ -51,7 +52,7 @@ class Runnables:
             # a daemon thread: a role that ignores stop() must not keep the process from ending
             thread = threading.Thread(target=self._run, args=(name, role), name=f"role-{name}", daemon=True)
             self._ended.pop(name, None)
-            self._threads[name] = role, thread
+            self.threads[name] = role, thread
             thread.start()
 
     def _run(self, name: str, role: Runnable) -> None:
@@ -83,26 +84,26 @@ class Runnables:
 
     def any_failed(self) -> bool:
         """Return True if run() has failed in a role that is still hosted."""
-        return any(self._ended.get(name) for name in list(self._threads))
+        return any(self._ended.get(name) for name in list(self.threads))
 
     def runs_here(self) -> bool:
         """Return True if the calling thread runs a role of this actor."""
-        return any(thread is threading.current_thread() for _, thread in list(self._threads.values()))
+        return any(thread is threading.current_thread() for _, thread in list(self.threads.values()))
 
     def stop(self, name: str, deadline: Deadline | None = None) -> bool:
         """Ask the role to stop, and wait until it has. False if the deadline passes first."""
-        if name not in self._threads:
+        if name not in self.threads:
             return True
-        role, thread = self._threads[name]
+        role, thread = self.threads[name]
         try:
             return not thread.is_alive() or self._end(name, role, thread, deadline or Deadline())
         finally:
-            del self._threads[name]
+            del self.threads[name]
 
     def stop_all(self, deadline: Deadline) -> bool:
         """Stop all roles, the last one first. False if the deadline passed before all had stopped."""
         with self._ctx.activate():
-            late = [name for name in reversed(list(self._threads)) if not self.stop(name, deadline)]
+            late = [name for name in reversed(list(self.threads)) if not self.stop(name, deadline)]
         return not late
 
     def _end(self, name: str, role: Runnable, thread: threading.Thread, deadline: Deadline) -> bool:

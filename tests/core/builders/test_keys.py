@@ -39,6 +39,8 @@ from roleml.shared.yaml_files import load_yaml_with_marks
 pytestmark = pytest.mark.cold_starts
 
 FULL: dict[str, Any] = {
+    "wait_for_members_s": 1.5,
+    "also_wait_for": ["lab/monitor"],
     "name": "client1",
     "address": "127.0.0.1:5001",
     "broker": "amqp://localhost",
