@@ -6,9 +6,12 @@ import logging
 
 import pytest
 
+from roleml.cli.prometheus.collector import families
+from roleml.cli.status.table import lines
 from roleml.core.actor import event_subscribers
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.roll_call import RollCalls
+from roleml.monitoring.survey import Sight, Survey
 from tests.actors import DEADLINE_S, Actors, wait_until
 from tests.broker.provisioned import provisioned
 from tests.core.actor.starting_contract import (
@@ -116,3 +119,18 @@ def test_a_source_adds_the_exchange_that_an_earlier_provisioning_lacks(actors, b
         actors.start("S", {"source": Eager()}, broker=place.url("S"))
         assert listener.numbers(4) == ["back", 0, 1, 2]
         actors.stop()
+
+
+def test_status_and_prometheus_show_missed_and_waiting_events(actors):
+    source = start_source(actors)
+    listen(actors).base.stop()
+    emit(source, 1, 2)
+    report = listen(actors).base.report() | {"events_waiting": {"listener": 500}}
+    survey = Survey({"L": Sight("L", "online", report)}, None, 0.0)
+    heading, row, *remarks = lines(survey)
+    assert row[: heading.index("WAITING") + len("WAITING")].endswith(" 500")
+    assert "! L/listener has missed 2 events of S/source.news" in remarks
+    assert any("500 events" in each and "management pages" in each for each in remarks)
+    samples = [sample for family in families(survey) for sample in family.samples]
+    values = {each.name: each.value for each in samples if each.labels.get("role") == "listener"}
+    assert (values["roleml_events_waiting"], values["roleml_missed_events_total"]) == (500, 2)

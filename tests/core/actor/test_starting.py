@@ -3,12 +3,9 @@ from __future__ import annotations
 import pytest
 
 import roleml.essentials as rml
-from roleml.cli.prometheus.collector import families
-from roleml.cli.status.table import lines
 from roleml.core.actor import event_dispatch
 from roleml.core.actor.event_gaps import Receipt
 from roleml.messaging.transport import Presence
-from roleml.monitoring.survey import Sight, Survey
 from tests.actors import Emitter, Gate, Probe, at, wait_until
 from tests.core.actor.starting_contract import (
     Eager,
@@ -60,21 +57,6 @@ def test_a_resumed_subscriber_is_told_of_a_source_that_has_started_meanwhile(
     emit(start_source(actors), 1, 2)
     listen(actors, cls, checkpoint=tmp_path, resume=True)
     assert ["has missed 2 events" in text for text in warnings_in(caplog)] == [True] * warnings
-
-
-def test_status_and_prometheus_show_missed_and_waiting_events(actors):
-    source = start_source(actors)
-    listen(actors).base.stop()
-    emit(source, 1, 2)
-    report = listen(actors).base.report() | {"events_waiting": {"listener": 500}}
-    survey = Survey({"L": Sight("L", "online", report)}, None, 0.0)
-    heading, row, *remarks = lines(survey)
-    assert row[: heading.index("WAITING") + len("WAITING")].endswith(" 500")
-    assert "! L/listener has missed 2 events of S/source.news" in remarks
-    assert any("500 events" in each and "management pages" in each for each in remarks)
-    samples = [sample for family in families(survey) for sample in family.samples]
-    values = {each.name: each.value for each in samples if each.labels.get("role") == "listener"}
-    assert (values["roleml_events_waiting"], values["roleml_missed_events_total"]) == (500, 2)
 
 
 @pytest.mark.parametrize("text", ["", "1 2", "a b c d", "1 2 3 9"])
