@@ -12,7 +12,7 @@ from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
-from roleml.shared.units import counted
+from roleml.shared.units import counted, some_names
 
 #: A handler is slow after this multiple of its mean duration.
 SLOW_FACTOR = 10
@@ -155,7 +155,9 @@ def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
         if (version := version_of(actors[name])) != own:
             others[version].append(name)
     if others:
-        listed = "; ".join(f"{version}: {_some(names)}" for version, names in sorted(others.items()))
+        listed = "; ".join(
+            f"{version}: {some_names(names, MOST_NAMES)}" for version, names in sorted(others.items())
+        )
         yield Finding(
             "warning"
             if all(each.get("version") == roleml.__version__ for each in actors.values())
@@ -165,11 +167,6 @@ def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
             "install the same version everywhere, and restart the actors: different versions may not "
             "understand each other",
         )
-
-
-def _some(names: list[str]) -> str:
-    more = len(names) - MOST_NAMES
-    return ", ".join(names[:MOST_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
 def certificates(survey: Survey) -> dict[str, float]:

@@ -28,6 +28,7 @@ from roleml.messaging.transport import Presence
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
+from roleml.shared.units import some_names
 
 logger = logging.getLogger("roleml.actor")
 
@@ -222,7 +223,9 @@ class Starting:
         self._found(me, list(filter(self._statuses.is_in_service, self._statuses.ctrls)))
         if missing := self.missing():
             with self._ctx.activate():
-                logger.info("%s waits up to %g s for %s", me, self.timeout_s or 0, _some_of(missing))
+                logger.info(
+                    "%s waits up to %g s for %s", me, self.timeout_s or 0, some_names(missing, MOST_NAMES)
+                )
         self._ask([actor for actor in list(self._missing) if actor != me])
 
     def _ask(self, actors: Iterable[str]) -> None:
@@ -263,7 +266,7 @@ class Starting:
                     "%s has waited %g s in vain for %s, and begins its work; start them, or raise %r",
                     self._ctx.profile.name,
                     timeout_s,
-                    _some_of(missing),
+                    some_names(missing, MOST_NAMES),
                     WAIT_KEY,
                 )
         with self._changed:
@@ -328,8 +331,3 @@ class Starting:
             if actor in self._first_tasks:
                 self._announcements[actor] += 1
                 self._changed.notify_all()
-
-
-def _some_of(names: list[str]) -> str:
-    more = len(names) - MOST_NAMES
-    return ", ".join(names[:MOST_NAMES]) + (f" and {more} more" if more > 0 else "")

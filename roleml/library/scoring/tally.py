@@ -393,7 +393,7 @@ class Tally:
 
 
 def _r2(count: Array, squared: Array, y: Array, y2: Array, *, rounding: float) -> Array:
-    """Return the R2 of each target from its sums. A spread below the share `rounding` of `y2` is none."""
+    """Return the R2 of each target from its sums. A spread below the share `rounding` of `y2` counts as 0."""
     spread = y2 - y**2 / count
     varies = spread > rounding * y2
     # as in scikit-learn, a constant target has 1 if it is met exactly, and else 0
