@@ -75,6 +75,7 @@ def test_the_conductor_deploys_in_every_order(name, order, actors, tmp_path, cap
         assert_results(name, capsys)
 
 
+@pytest.mark.extra  # the virtual clock needs gevent
 @pytest.mark.system
 @pytest.mark.parametrize("form", ["list", "run configuration", "workers"])
 def test_a_simulation_of_a_ring_starts_in_any_order(form, tmp_path):
@@ -89,6 +90,7 @@ def test_a_simulation_of_a_ring_starts_in_any_order(form, tmp_path):
     assert (code, results_in(text)) == (0, expected_of("ring")), text
 
 
+@pytest.mark.extra
 @pytest.mark.system
 def test_a_search_over_seeds_finds_a_fault_of_the_start_order(tmp_path):
     search = ["roleml", "sweep", "actors.yaml", "--clock", "virtual", "--start-within", "30", "--seeds", "3"]
