@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.filters import Filters, Stamps
+from roleml.messaging.progress import TransferProgress
 from roleml.shared.deadline import StopDeadline
 from roleml.shared.suggestions import nearest
 
@@ -44,23 +45,23 @@ class Absence(Enum):
     DISABLED = "network messaging is disabled on this actor"
 
 
-class Arriving(NamedTuple):
-    """A payload that has arrived in part: its sender, the bytes received, and the total size, if known."""
-
-    source: str
-    nbytes: int
-    total: int | None
+#: a released name of `TransferProgress`
+Arriving = TransferProgress
 
 
 class Stats(NamedTuple):
-    """Counters of the messages that a transport received for its actor."""
+    """Counters of the messages that a transport received and sent for its actor."""
 
-    arriving: Sequence[Arriving] = ()
+    arriving: Sequence[TransferProgress] = ()
     """Payloads that have arrived in part."""
     rejected: Mapping[str, int] = {}
     """The number of rejected messages, by reason."""
     redelivered: int = 0
     """The number of messages that the broker had delivered before, to this process or an earlier one."""
+    leaving: Sequence[TransferProgress] = ()
+    """Large payloads that the broker has not confirmed in full."""
+    confirmed_bytes: int = 0
+    """The size of all bodies and chunks of the actor's process that a remote broker has confirmed."""
 
 
 class RollCall(NamedTuple):
@@ -278,7 +279,7 @@ class Transport(ABC):
 
     def stats(self) -> Stats:
         """Return the current counters. Callable from any thread."""
-        overridden = [name for name in Stats._fields if isinstance(getattr(type(self), name), property)]
+        overridden = [name for name in Stats._fields if isinstance(getattr(type(self), name, None), property)]
         return Stats(**{name: getattr(self, name) for name in overridden})
 
     # Programs for the first release read or override these instead of `stats`.

@@ -16,6 +16,7 @@ class TimeUnit(NamedTuple):
 
 SECOND = TimeUnit("s", "seconds", 1)
 _LONGER = TimeUnit("d", "days", 86_400), TimeUnit("h", "hours", 3600), TimeUnit("min", "minutes", 60)
+_SIZES = ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)
 
 
 def unit_for(seconds: float) -> TimeUnit:
@@ -50,10 +51,17 @@ def precise_duration(seconds: float) -> str:
 
 def size(nbytes: float) -> str:
     """Format a number of bytes in its largest unit, such as ``1.5 MB``."""
-    for unit, length in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
+    for unit, length in _SIZES:
         if nbytes >= length:
             return f"{nbytes / length:.1f} {unit}"
     return f"{nbytes:.0f} B"
+
+
+def size_out_of(nbytes: float, total: float) -> str:
+    """Format a part of a size in the unit of the whole, such as ``5 of 12 MB``."""
+    unit, length = next((each for each in _SIZES if total >= each[1]), ("B", 1.0))
+    part, whole = (f"{each / length:.1f}".removesuffix(".0") for each in (nbytes, total))
+    return f"{part} of {whole} {unit}"
 
 
 def counted(number: int, noun: str) -> str:

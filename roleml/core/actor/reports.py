@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 import roleml
 from roleml.core.actor.event_dispatch import EventDispatch
@@ -28,6 +28,7 @@ from roleml.core.role.base import Role
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import DecodeError, MessagingError
 from roleml.messaging.mailbox import Mailbox
+from roleml.messaging.progress import TransferProgress
 from roleml.messaging.requests import Pending
 from roleml.shared.build import build_id
 from roleml.shared.certificates import first_end
@@ -75,6 +76,8 @@ class Reports:
             "events_waiting": dict(Counter(job.role for job in self.dispatch.backlog())),
             "missed_events": self.events.losses.counts(),
             "missing_members": self.starting.missing()[:MOST_WAITING],
+            "leaving": [each._asdict() for each in received.leaving],
+            "confirmed_bytes": received.confirmed_bytes,
         }
         return {
             "actor": self.ctx.profile.name,
@@ -159,6 +162,14 @@ def describe_failure(stats: HandlerStats, now: float) -> dict[str, Any] | None:
     if (last := stats.last_failure) is None:
         return None
     return {"where": last.where, "type": last.error_type, "text": last.text, "ago_s": now - last.at_s}
+
+
+def transfers_in(report: Mapping[str, Any], key: Literal["arriving", "leaving"]) -> list[TransferProgress]:
+    """Return the large payloads that are on their way to or from the actor of a report."""
+    return [
+        TransferProgress(**{name: each[name] for name in TransferProgress._fields if name in each})
+        for each in report.get(key, ())
+    ]
 
 
 class Inquiry:
@@ -258,6 +269,11 @@ def _role(value: Any) -> bool:
     return _record(**_ROLE)(value) and _RUN(value.get("run"))
 
 
+def _transfer(value: Any) -> bool:
+    has_sizes = _record(source=_text, nbytes=_number, total=_or_none(_number))(value)
+    return has_sizes and all(_number(value.get(name, 0)) for name in TransferProgress._field_defaults)
+
+
 #: The fields of a report, as `Reports.make` writes them.
 _FIELDS = {
     "actor": _text,
@@ -274,7 +290,7 @@ _FIELDS = {
     "waiting_for": _list(_record(kind=_text, target=_text, accepted=_number, for_s=_number)),
     "sent": _record(messages=_number, nbytes=_number),
     "links": _mapping(_number),
-    "arriving": _list(_record(source=_text, nbytes=_number, total=_or_none(_number))),
+    "arriving": _list(_transfer),
     "rejected": _mapping(_number),
     "redelivered": _number,
     "last_failure": _or_none(_record(where=_text, type=_text, text=_text, ago_s=_number)),
@@ -290,6 +306,8 @@ _OPTIONAL = {
     "events_waiting": _mapping(_number),
     "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
     "missing_members": _list(_text),
+    "leaving": _list(_transfer),
+    "confirmed_bytes": _number,
 }
 
 

@@ -169,7 +169,14 @@ class _RunTransport(Transport):
         self._inner.announce(state)
 
     def stats(self) -> Stats:
-        return self._inner.stats()
+        stats = self._inner.stats()
+        names = self._network.actors
+        return stats._replace(
+            arriving=[
+                each._replace(source=names[each.source]) for each in stats.arriving if each.source in names
+            ],
+            leaving=[each._replace(source=self.name) for each in stats.leaving],
+        )
 
     def stop(self) -> None:
         self._inner.stop()
@@ -219,6 +226,10 @@ class _RunTransport(Transport):
         source, target = (
             (names.get(actor, actor), role) for actor, role in (envelope.source, envelope.target)
         )
+        note = envelope.note
+        if note is not None and note.transfer:
+            steps = tuple(step._replace(actor=names.get(step.actor, step.actor)) for step in note.transfer)
+            envelope = envelope._replace(note=note._replace(transfer=steps))
         return envelope._replace(
             source=source, target=target, channel=envelope.channel.removesuffix(self._network.suffix)
         )

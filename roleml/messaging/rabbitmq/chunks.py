@@ -16,6 +16,7 @@ from typing import Any
 from roleml.messaging.codec import Body
 from roleml.messaging.codec.frame import huge_pages, start_of_buffers
 from roleml.messaging.exceptions import DecodeError
+from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
@@ -26,7 +27,6 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Recent
-from roleml.messaging.transport import Arriving
 from roleml.shared.deadline import StopDeadline
 from roleml.shared.spool import SpoolFile, belongs_on_disk, warn_of_fallback
 
@@ -148,6 +148,7 @@ class Transfer:
     #: whether the sender keeps the body, and can send missing chunks again
     kept: bool = False
     last_s: float = field(default_factory=time.monotonic)
+    gauge: Gauge = field(default_factory=Gauge)
 
     def changed(self) -> None:
         """Call the callbacks. They wait again if the body is still incomplete."""
@@ -176,11 +177,9 @@ class Chunks:
     def __len__(self) -> int:
         return len(self._transfers)
 
-    def arriving(self) -> list[Arriving]:
+    def arriving(self) -> list[TransferProgress]:
         """Return the payloads that have arrived in part. Thread-safe."""
-        return [
-            Arriving(each.source, len(each.data), each.data.total) for each in list(self._transfers.values())
-        ]
+        return [each.gauge.read(each.source, each.data.total) for each in list(self._transfers.values())]
 
     def add(self, source: str, headers: Mapping[str, Any], content: bytes, tag: int = 0) -> Transfer:
         """Add a chunk to its transfer, and ignore duplicates. Call :meth:`Transfer.changed` afterwards.
@@ -217,6 +216,7 @@ class Chunks:
             self.fail(source, transfer_id, f"the receiver cannot store a body from {source}: {e!r}")
             raise TransferError(self._failed[key], transfer.tags) from e
         transfer.next_index += 1
+        transfer.gauge.advance(len(content))
         transfer.last_s = time.monotonic()
         return transfer
 

@@ -317,7 +317,7 @@ class Connection:
 
     def _failed(self, error: BaseException) -> None:
         if self._first.is_set():
-            logger.warning("%s", explain(self._url, error))
+            logger.warning("%s", explain(self._url, error, has_worked=True))
         else:
             self._first_errors[self._host % len(self._url.hosts)] = error
             if len(self._first_errors) == len(self._url.hosts):

@@ -134,12 +134,13 @@ def explain_queue(error: BaseException) -> str:
     )
 
 
-def explain(url: BrokerURL, *errors: BaseException) -> str:
+def explain(url: BrokerURL, *errors: BaseException, has_worked: bool = False) -> str:
     """Explain an error of pika or the system, and say what to do.
 
-    If all hosts of the URL have been tried, there is one error for each, in their order.
+    If all hosts of the URL have been tried, there is one error for each, in their order. If the URL
+    `has_worked` before, a connection that just ends casts no doubt on its scheme or its certificates.
     """
-    reasons = [_reason(url, error) for error in errors]
+    reasons = [_reason(url, error, has_worked=has_worked) for error in errors]
     if url.ambiguous:
         return f"cannot connect to {url}: {reasons[0]}. The URL has an '@' after a '/': {ESCAPES}"
     if len(set(reasons)) > 1:
@@ -148,11 +149,12 @@ def explain(url: BrokerURL, *errors: BaseException) -> str:
     return f"cannot connect to {url}: {reasons[0]}"
 
 
-def _reason(url: BrokerURL, error: BaseException) -> str:
+def _reason(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
     if type(error) is ValueError:  # an error in the URL, which already says what to do
         return str(error)
     *_, innermost = _causes(error)
-    return f"{str(innermost) or type(innermost).__name__}; {_advice(url, error)}{_proxy_hint(url, error)}"
+    hint = "" if has_worked else _proxy_hint(url, error)
+    return f"{str(innermost) or type(innermost).__name__}; {_advice(url, error, has_worked=has_worked)}{hint}"
 
 
 def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
@@ -166,7 +168,7 @@ def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
     )
 
 
-def _advice(url: BrokerURL, error: BaseException) -> str:
+def _advice(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
     causes = list(_causes(error))
     kinds = {type(cause).__name__ for cause in causes}
     # pika guesses these two from the moment at which the connection ends. A broker that refuses says so.
@@ -203,6 +205,8 @@ def _advice(url: BrokerURL, error: BaseException) -> str:
         return f"check that the proxy {url.proxy} is running, and that it can reach the broker"
     if "gaierror" in kinds:
         return "this host name is unknown"
+    if has_worked:
+        return "this address has worked before, so the network is interrupted or the broker is down"
     # pika passes on some of them only as text
     if url.scheme == "amqps" and (kinds & _HUNG_UP or any(name in said for name in _HUNG_UP)):
         # With TLS 1.3, the handshake succeeds before the broker checks our certificate. It may close the

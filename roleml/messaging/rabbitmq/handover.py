@@ -118,7 +118,7 @@ class Handover:
                 waiting.popleft()
                 if transfer.kept and envelope.kind is not Kind.TASK:
                     self._outbound.send_note(source, Arrived(envelope.id))
-                self.deliver_now(message.with_body(transfer.data.frame()))
+                self.deliver_now(message.with_body(transfer.data.frame(), transfer.gauge.seconds))
             else:
                 waiting.popleft()
                 self.deliver_now(message)

@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
+from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
@@ -29,7 +30,7 @@ from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger
 from roleml.messaging.rabbitmq.tasks import ArrivingTasks
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
-from roleml.messaging.transport import Arriving, Receiver
+from roleml.messaging.transport import Receiver
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -65,7 +66,7 @@ class Inbound:
         for chunks in self._chunks.values():
             chunks.forget_held()
 
-    def arriving(self) -> list[Arriving]:
+    def arriving(self) -> list[TransferProgress]:
         """Return the payloads that have arrived in part. Thread-safe."""
         return [arriving for chunks in list(self._chunks.values()) for arriving in chunks.arriving()]
 
@@ -146,7 +147,7 @@ class Inbound:
         except TransferError as e:
             self.handover.fail(message.envelope, e)
         else:
-            self.handover.deliver_now(message.with_body(transfer.data.frame()))
+            self.handover.deliver_now(message.with_body(transfer.data.frame(), transfer.gauge.seconds))
 
     def _answer_question(self, envelope: Envelope, body: bytes) -> None:
         """Send a caller the outcomes of its requests."""

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import logging
+import threading
 import uuid
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Stamps
+from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES, Uploads, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
@@ -71,6 +74,9 @@ class Outbound:
         self._receiver = receiver
         self._consuming = consuming
         self._uploads = uploads
+        #: the size of each upload; only its sender and its unconfirmed chunks keep a gauge alive
+        self._leaving = WeakKeyDictionary[Gauge, int]()
+        self._leaving_lock = threading.Lock()
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send one body to several targets. All envelopes are of one kind."""
@@ -193,6 +199,12 @@ class Outbound:
 
     # large bodies
 
+    def leaving(self) -> list[TransferProgress]:
+        """Return the bodies whose chunks the broker has not all confirmed."""
+        with self._leaving_lock:
+            uploads = [gauge.read(self._name, total) for gauge, total in self._leaving.items()]
+        return [each for each in uploads if each.nbytes != each.total]
+
     def _upload_for(self, messages: Sequence[Outgoing], body: Body) -> Reference:
         """Send a body to the queues of its messages.
 
@@ -223,11 +235,17 @@ class Outbound:
     ) -> Reference:
         """Send a body in chunks."""
         deadline, size, transfer = Deadline(), 0, uuid.uuid4().hex
+        gauge = Gauge()
+        total = len(routes) * sum(memoryview(part).nbytes for part in body.parts())
+        with self._leaving_lock:
+            self._leaving[gauge] = total
         for chunk, content in split(body, transfer, kept=kept):
-            deadline.report(logger, "%s is sending: %d of %d MB", self._name, size >> 20, body.nbytes >> 20)
+            deadline.report(logger, "%s is sending: %s", self._name, gauge.read(self._name, total).describe())
             for route in routes:
                 headers = {**chunk._replace(uses=route.uses).headers(self._name), **route.headers}
-                self._publish(Outgoing(route.exchange, route.key, headers, content, persistent=persistent))
+                self._publish(
+                    Outgoing(route.exchange, route.key, headers, content, persistent=persistent, gauge=gauge)
+                )
             size += len(content)
         return Reference(transfer, size, kept)
 

@@ -14,6 +14,7 @@ import pika
 import pika.channel
 
 from roleml.messaging.envelope import Envelope
+from roleml.messaging.progress import Gauge
 from roleml.messaging.rabbitmq.connection import STEP_TIMEOUT_S, Connection, in_connection_thread
 from roleml.messaging.rabbitmq.properties import PropertiesToSend
 from roleml.messaging.rabbitmq.topology import CALL
@@ -56,6 +57,8 @@ class Outgoing:
     published: bool = False
     #: whether its exchange may vanish at any time; the message then counts as returned
     may_lack_exchange: bool = False
+    #: for a chunk: the measurement of its transfer
+    gauge: Gauge | None = None
     # set by the publisher
     returned: bool = False
     #: whether the broker has refused it since it was sent last
@@ -85,6 +88,8 @@ class Publisher:
         self._bytes = 0
         #: the total size of the confirmed large messages, which shows progress on a slow line
         self.confirmed_bytes = 0
+        #: the same for messages of any size
+        self.all_confirmed_bytes = 0
         self._room = threading.Condition()
         self._waiting = 0
         self._stopped = False
@@ -160,6 +165,8 @@ class Publisher:
 
     def disconnected(self) -> None:
         self._channel = self._refusing = None
+        for gauge in {each.gauge for each in self._unconfirmed.values() if each.gauge is not None}:
+            gauge.attempt += 1
         self._queue[:0] = self._unconfirmed.values()
         self._unconfirmed.clear()
         self._tag = 0
@@ -234,6 +241,9 @@ class Publisher:
             done.append(message)
         large = 0
         for message in done:
+            self.all_confirmed_bytes += len(message.body)
+            if message.gauge is not None:
+                message.gauge.advance(len(message.body))
             if len(message.body) > LARGE_BYTES:
                 large += len(message.body)
             if refused:

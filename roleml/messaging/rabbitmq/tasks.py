@@ -93,7 +93,8 @@ class ArrivingTasks:
                 self._handover.fail(envelope, e)
                 acks.release([*tags, *e.tags])
                 return
-            complete, tags = task.with_body(transfer.data.frame()), [*tags, *transfer.tags]
+            complete = task.with_body(transfer.data.frame(), transfer.gauge.seconds)
+            tags = [*tags, *transfer.tags]
         if decision is Decision.DROP:
             acks.release(tags)
         elif decision is Decision.DEAD_LETTER:
@@ -234,10 +235,10 @@ class Backlog:
     def expect_copy(self, task: Envelope) -> None:
         """Wait for one more message: the copy that replaces the task which is arriving."""
         self._missing += 1
-        self._copies[task] = None
+        self._copies[task._replace(note=None)] = None  # the note changes when a large body arrives
 
     def add(self, task: Incoming, requeued: int) -> None:
-        self._copies.pop(task.envelope, None)
+        self._copies.pop(task.envelope._replace(note=None), None)
         self._tasks.append((requeued, task))
 
     def in_order(self) -> list[Incoming]:

@@ -198,4 +198,10 @@ class RabbitTransport(Transport):
                 {reason.name.lower(): count for reason, count in validator.rejected.copy().items()}
             )
         arriving = [*self._inbound.arriving(), *process.chunks.arriving()]
-        return Stats(arriving, rejected, self._inbound.redelivered)
+        return Stats(
+            arriving,
+            rejected,
+            self._inbound.redelivered,
+            self._outbound.leaving(),
+            process.publisher.all_confirmed_bytes,
+        )

@@ -17,6 +17,7 @@ from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.observers import owner_of
 from roleml.messaging.rabbitmq import large_bodies, topology
 from roleml.messaging.rabbitmq.headers import PLAIN, MalformedError, envelope_of
+from roleml.shared.accounting.notes import DOWNLOADING, UPLOADING, Step
 from roleml.shared.printable import printable
 
 #: The limit of RabbitMQ 4. With RabbitMQ 3, an attacker could send messages of eight times this size.
@@ -80,9 +81,21 @@ class Incoming(NamedTuple):
         """The sending actor and the id, which together identify a request."""
         return self.envelope.source[0], self.envelope.id
 
-    def with_body(self, body: memoryview) -> Incoming:
-        """Return the message with its large body, instead of the reference to it."""
-        return Incoming(self.envelope, {}, body)
+    def with_body(self, body: memoryview, seconds: float) -> Incoming:
+        """Return the message with its large body, instead of the reference to it.
+
+        Its note tells the account how many `seconds` the body took to arrive.
+        """
+        envelope = self.envelope
+        if envelope.note is not None and seconds:
+            if envelope.kind is Kind.RESULT:
+                step = Step(envelope.source[0], UPLOADING, seconds, envelope.channel)
+            else:
+                step = Step(envelope.target[0], DOWNLOADING, seconds, envelope.channel)
+            envelope = envelope._replace(
+                note=envelope.note._replace(transfer=envelope.note.transfer or (step,))
+            )
+        return Incoming(envelope, {}, body)
 
 
 class Validator:
