@@ -1,4 +1,4 @@
-"""A client downloads a model once, for its test and for the training of the next round."""
+"""A client downloads a model once, for its test and its training, and none for rounds that it has missed."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from roleml.messaging.codec import Codec, classes
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.server import Server as RequestServer
 from roleml.shared.accounting.scopes import measuring
-from tests.actors import Actors, at
+from roleml.shared.deadline import Deadline
+from tests.actors import Actors, at, wait_until
 
 MODEL_BYTES = 2_000_000
 CLIENT = at("client/trainer")
@@ -178,6 +179,47 @@ def test_only_its_sender_can_refer_to_a_kept_model(server: Server, client: Any, 
         other.call_task(CLIENT, "train2", {}, {REFERENCE: reference, "state": 1}).result()
     server.train()
     assert server.uploads == 1
+
+
+def test_a_training_does_not_wait_for_the_test_of_its_model(server: Server, client: Any) -> None:
+    with server.pool.calls("evaluate") as tests:
+        with measuring():
+            tests.ask({CLIENT: rml.Message({}, {"update": server.model})})
+        server.train()
+        assert [each.result() for each in tests.until(Deadline())] == [server.model["w"].sum()]
+    assert server.uploads == 1
+
+
+@pytest.mark.parametrize("payload", ["update", "weights"])
+def test_models_of_missed_rounds_do_not_pile_up(
+    server: Server, client: Any, actors: Actors, payload: str
+) -> None:
+    client.stop()
+    for task in ("train2", "evaluate") * 3:
+        server.model["w"] += 1
+        message = rml.Message({}, {payload: server.model})
+        assert list(server.pool.ask(task, {CLIENT: message}, timeout_s=0.05)) == []
+    assert server.uploads == 1
+    restarted = actors.start("client", {"trainer": Trainer()})
+    server.validate()
+    server.train()
+    assert (server.uploads, restarted.roles["trainer"].trainings) == (2, 1)
+
+
+def test_a_client_that_has_caught_up_gets_no_model_after_the_deadline(
+    server: Server, client: Any, actors: Actors
+) -> None:
+    messages = {CLIENT: rml.Message({}, {"update": server.model})}
+    client.stop()
+    assert list(server.pool.ask("evaluate", messages, timeout_s=0.05)) == []
+    actors.start("client", {"trainer": Trainer()})
+    with server.pool.calls("evaluate") as tests:
+        tests.ask(messages)
+        wait_until(lambda: not server.actor.report()["waiting_for"])
+        assert list(tests.until(Deadline(0))) == []
+        assert server.uploads == 1
+        wait_until(lambda: [each.result() for each in tests.until(Deadline(0))] == [server.model["w"].sum()])
+    assert server.uploads == 2
 
 
 def test_clients_of_a_secure_sum_sign_the_same_payloads_with_and_without_a_kept_model() -> None:

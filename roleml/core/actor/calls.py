@@ -70,6 +70,11 @@ class Invocation(TaskInvocation):
     def __repr__(self) -> str:
         return f"<task {self._pending}, {'done' if self._pending.done else 'running'}>"
 
+    @property
+    def has_arrived(self) -> bool:
+        """False while the task may be on its way to its actor, even if it was cancelled."""
+        return self._pending.accepted or (self._pending.done and not self._pending.forsaken)
+
     def result(self, timeout: float | None = None) -> Any:
         self._wait(timeout)
         try:
@@ -402,7 +407,7 @@ class Calls:
         except TypeError as e:
             raise _not_a_message(e, target, channel) from None
         if name in self._kept_payloads or REFERENCE in message.payloads:
-            message = self._with_kept_payload(name, source, channel, message)
+            message = self._with_kept_payload(served, source, channel, message)
         ticket = self._admit(served.control)
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug(
@@ -411,11 +416,11 @@ class Calls:
         return partial(self._run, request, ticket, handler, source, message)
 
     def _with_kept_payload(
-        self, name: str, caller: RoleInstanceID, channel: str, message: Message
+        self, served: _Served, caller: RoleInstanceID, channel: str, message: Message
     ) -> Message:
-        """Return the whole message for the role `name`, and keep the payload that the caller wants kept."""
-        kept = self._kept_payloads.get(name)
-        if kept is not None and kept.caller == caller:
+        """Return the whole message for a role, and keep the payload that the caller wants kept."""
+        kept = self._kept_payloads.get(served.address.instance_name)
+        if kept is not None and (kept.caller == caller or served.callers is not None):
             if REFERENCE in message.payloads:
                 message = kept.restore(message) or message
             else:

@@ -2,7 +2,8 @@
 
 1. With the control `KEEP`, a caller asks for one payload of its calls of a task to be kept. An actor of an
    earlier release refuses this, and so never gets a reference.
-2. A later task of that caller has a `PayloadReference` in place of the same value.
+2. A later task of that caller has a `PayloadReference` in place of the same value. If the role names its
+   `callers`, each of them may send that task, as an aggregator does after its server's test.
 3. The actor puts the value back before the role sees the message. If it no longer has the value, it refuses
    the task, and the caller repeats the call with the whole message.
 """

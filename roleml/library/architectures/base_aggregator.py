@@ -117,12 +117,14 @@ class BaseAggregator(Role):
         waits: bool,
         updates: Sequence[Mapping[str, Any]] | None = None,
         retry: Mapping[str, int] | None = None,
+        kept_models: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         """Train the model `update` for `rounds` of the clients, from round `first`. Answer like a trainer.
 
         `training` has the clients' options, and `kinds` describes the model's entries. The answer also has
         the record of the clients, as `below`. If no client has answered, its `update` is None. The
-        caller's `RoundRunner` adds `key`, `waits` and `retry`, which are for the runner of this role.
+        caller's `RoundRunner` adds `key`, `waits` and `retry`, which are for the runner of this role, and
+        `kept_models`, the hashes of the models that clients have from the server's test.
         """
         self.require(len(self.pool.all()) >= self.at_least, f"{self.id} needs {self.at_least} members")
         waits = waits and self.wait_for_lost is not False
@@ -130,6 +132,7 @@ class BaseAggregator(Role):
             self._training.acquire()
         try:
             self.upwards.prepare(caller, updates)
+            self.pool._kept_models.digests = dict(kept_models or {})
             self.aggregation.entries = Entries(kinds)
             done = {"key": key, "rounds": 0, "params": update, "weight": 0.0, "below": {}}
             if key and self.done.get("key") == key:

@@ -102,6 +102,8 @@ class Answers:
         self._return_by_s: dict[RoleInstanceID, float] = {}
         #: the open calls of lost clients that are no longer waited for
         self._absent: dict[RoleInstanceID, _Call] = {}
+        #: clients that have answered a shortened call, and have yet to get the whole message
+        self._incomplete: set[RoleInstanceID] = set()
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
         self._follows_cancellation = False
@@ -141,10 +143,12 @@ class Answers:
         back = {client: self._absent.pop(client) for client in messages if client in self._absent}
         self._calls |= back
         new = {client: message for client, message in messages.items() if client not in back}
-        tasks = self._send(new if self._sent_models is None else self._sent_models.shorten(new))
+        tasks = self._send(new)
         self._calls |= {client: _Call(task, new[client], now) for client, task in tasks.items()}
 
     def _send(self, messages: Mapping[RoleInstanceID, Message]) -> Mapping[RoleInstanceID, Invocation]:
+        if self._sent_models is not None:
+            messages = self._sent_models.shorten(messages)
         return backend_of(self._role).call(self._role, self._channel, messages, self._key, self._enqueue)
 
     @cached_property
@@ -174,7 +178,10 @@ class Answers:
 
         `needed` has no effect. Released programs may pass it.
         """
+        self._send_whole_messages()
         while self._calls:
+            if self._incomplete and not deadline.exhausted:  # or else the caller is likely to cancel them
+                self._send_whole_messages()
             wait_s = min([deadline.next_wait_s(), *self._timer_delays_s()])
             try:
                 with waiting():
@@ -203,6 +210,14 @@ class Answers:
             else:
                 yield from self._handle_ended_task(client, news, at_s)
             del news  # an answer may be large, and the next one far away
+
+    def _send_whole_messages(self) -> None:
+        """Repeat the open calls whose shortened messages were not enough."""
+        while self._incomplete:
+            client = self._incomplete.pop()
+            calls = self._absent if client in self._absent else self._calls
+            call = calls[client]
+            calls[client] = call._replace(task=self._send({client: call.message})[client])
 
     def _timer_delays_s(self) -> Iterator[float]:
         """Yield the seconds until a lost client is given up, and until lost clients are called again."""
@@ -237,7 +252,7 @@ class Answers:
             else:
                 yield self._mark_lost(client, at_s)
         if change == "left" and client in self._absent:
-            self._absent.pop(client).task.cancel()
+            self._cancel_call(client, self._absent.pop(client))
 
     def _mark_lost(self, client: RoleInstanceID, at_s: float) -> Answer:
         """Stop waiting for a client, but leave its task open. Return an answer that says it is lost."""
@@ -257,7 +272,7 @@ class Answers:
             return
         error = task.exception()
         if self._sent_models is not None and self._sent_models.end_call(client, error):
-            calls[client] = call._replace(task=self._send({client: call.message})[client])
+            self._incomplete.add(client)
             return
         lost = error is not None and isinstance(error.__cause__, MsgConnectionError)
         if lost and self._waits:
@@ -276,20 +291,26 @@ class Answers:
 
     def cancel_client(self, client: RoleInstanceID) -> None:
         """Cancel the task of one `pending` client, which then yields no answer."""
-        self._calls.pop(client).task.cancel()
+        self._cancel_call(client, self._calls.pop(client))
         self._lost.pop(client, None)
         self._return_by_s.pop(client, None)
 
     def cancel_absent(self) -> None:
         """Cancel the calls of the `absent` clients."""
         while self._absent:
-            self._absent.popitem()[1].task.cancel()
+            self._cancel_call(*self._absent.popitem())
 
     def cancel(self) -> None:
         """Cancel all calls that have no answer yet."""
         self.cancel_absent()
-        for call in self._calls.values():
-            call.task.cancel()
+        for client, call in self._calls.items():
+            self._cancel_call(client, call)
         self._calls.clear()
         self._lost.clear()
         self._return_by_s.clear()
+
+    def _cancel_call(self, client: RoleInstanceID, call: _Call) -> None:
+        call.task.cancel()
+        self._incomplete.discard(client)
+        if self._sent_models is not None:
+            self._sent_models.cancel_call(client, call.task, call.message)

@@ -441,7 +441,9 @@ class RoundRunner:
         total = aggregation.begin(params, this.number)
         if self.participation.options():
             request["retry"] = self._retry
-        messages = total.requests(self.available(pool), waits=self.waits, **request)
+        aggregators = self.available(pool)
+        request |= self._pool._kept_models.hand_over(self._role, aggregators, TRAIN)
+        messages = total.requests(aggregators, waits=self.waits, **request)
         everyone = AnswerCount(len(messages), at_least=1)
         for answer in self.ask(
             total.round, TRAIN, messages, pool=pool, quorum=everyone, deadlines=deadlines, replay="nested"

@@ -1,12 +1,19 @@
-"""The models that clients have got for a test, and that a server need not send again for their training.
+"""The models that a server need not send over a real broker, or not yet.
 
-`roleml.core.actor.kept_payloads` describes the protocol. It is only used over a real broker.
+A client that has got a model for a test keeps it for its training: see `roleml.core.actor.kept_payloads`.
+
+A client that has not taken a cancelled call is behind, since it still has to download that model. In place of
+its next call, it gets a small probe. When it answers that, its line is free, and the call follows if it is
+still open. So the models of missed rounds do not pile up.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
+from typing import Any
 
+from roleml.core.actor.calls import Invocation
 from roleml.core.actor.kept_payloads import (
     KEEP,
     NOT_KEPT,
@@ -39,15 +46,32 @@ _FIRST_REPLY_S = 2.0
 #: has replaced it. The type alone says too little, since a handler may raise it, too. A site's censor
 #: lets these texts pass, but would hide the name of the unknown class.
 _REFUSALS = ((StatusError.__name__, NOT_KEPT), (DecodeError.__name__, "is not registered here"))
+#: A task that each actor refuses, since it refers to nothing. It arrives after all earlier tasks.
+_PROBE = Message({}, {REFERENCE: PayloadReference(_MODEL, "")})
+#: the argument of an aggregator's task that has the `KeptModels.digests` of the clients below it
+KEPT_MODELS = "kept_models"
 
 
 @dataclass
 class KeptModels:
-    """The models that the clients of one pool have kept."""
+    """The models that the clients of one pool have kept, or have yet to download."""
 
-    references: dict[RoleInstanceID, PayloadReference] = field(default_factory=dict)
+    #: for each client by its name, the hash of the model that it was sent for its last test
+    digests: dict[str, str] = field(default_factory=dict)
     #: each client's first request to keep models, whose reply tells whether its release can do that
     first_requests: dict[RoleInstanceID, Pending] = field(default_factory=dict)
+    #: the clients that may still be downloading the model of a cancelled call
+    behind: set[RoleInstanceID] = field(default_factory=set)
+
+    def hand_over(self, role: Role, aggregators: Collection[RoleInstanceID], task: str) -> dict[str, Any]:
+        """Return the args that tell aggregators of the kept models, if their task accepts these."""
+        digests, self.digests = self.digests, {}
+        if not digests:
+            return {}
+        parameters = role.base.parameters(role.name, aggregators, task, _FIRST_REPLY_S)
+        if all(isinstance(names, frozenset) and KEPT_MODELS in names for names in parameters):
+            return {KEPT_MODELS: digests}
+        return {}
 
 
 class SentModels:
@@ -57,10 +81,10 @@ class SentModels:
         self._role = role
         self._channel = channel
         self._mailbox = mailbox
-        self._kept = kept.references
+        self._kept = kept
         self._first_requests = kept.first_requests
-        #: the models that are on their way to a test
-        self._offers: dict[RoleInstanceID, PayloadReference] = {}
+        #: the clients whose open call is a probe
+        self._probed: set[RoleInstanceID] = set()
         #: the size of the model for each open call that has only a reference to it
         self._omitted_bytes: dict[RoleInstanceID, int] = {}
 
@@ -73,33 +97,47 @@ class SentModels:
         return None
 
     def shorten(self, messages: Messages) -> Messages:
-        """Return the messages to send: without the model for those clients that have it."""
-        is_test = self._channel in _TESTS
+        """Return the messages to send: a probe for clients that are behind, and no model that they have."""
         backend = backend_of(self._role)
+        probes = {}
+        with_model = {}
+        for client, message in messages.items():
+            self._probed.discard(client)
+            self._omitted_bytes.pop(client, None)
+            if client[0] == self._mailbox.name or not backend.is_actor(client):
+                continue
+            if client in self._kept.behind and _is_large(message):
+                probes[client] = _PROBE
+            elif _MODEL in message.payloads and not self._has_refused(client):
+                with_model[client] = message
+        self._probed.update(probes)
+        return {**messages, **probes, **self._refer_to_kept(with_model)}
+
+    def _refer_to_kept(self, messages: Messages) -> Messages:
+        """Return short messages for the clients that have their model. Ask other testers to keep theirs."""
+        is_test = self._channel in _TESTS
         references: dict[int, PayloadReference | None] = {}
         short: dict[int, Message] = {}
-        result = dict(messages)
+        result = {}
+        keepers = []
         for client, message in messages.items():
-            self._offers.pop(client, None)
-            self._omitted_bytes.pop(client, None)
-            if client[0] == self._mailbox.name or self._has_refused(client) or not backend.is_actor(client):
+            kept_digest = self._kept.digests.pop(str(client), None)
+            if not is_test and kept_digest is None:
                 continue
-            if _MODEL not in message.payloads or not (is_test or client in self._kept):
-                continue
-            kept = self._kept.pop(client, None)
             model = message.payloads[_MODEL]
             if id(model) not in references:
                 references[id(model)] = _reference_to_model(message)
             reference = references[id(model)]
             if reference is None:
                 continue
-            if reference == kept:  # clients that have shared a message still share its upload
+            if reference.digest == kept_digest:  # clients that have shared a message still share its upload
                 result[client] = short.setdefault(id(message), _with_reference(message, reference))
                 self._omitted_bytes[client] = payload_bytes(model)
                 self._mailbox.account.count_reused(client, self._channel, self._omitted_bytes[client])
-            elif is_test:
-                self._offers[client] = reference
-        self._ask_to_keep([client for client in messages if client in self._offers])
+            elif is_test:  # tasks begin in their order, so the next one need not wait for this test
+                self._kept.digests[str(client)] = reference.digest
+                keepers.append(client)
+        self._ask_to_keep(keepers)
         return result
 
     def _has_refused(self, client: RoleInstanceID) -> bool:
@@ -123,20 +161,41 @@ class SentModels:
 
     def end_call(self, client: RoleInstanceID, error: Exception | None) -> bool:
         """Record the outcome of a call. Return True if the client lacked the model, and needs a new call."""
-        offer = self._offers.pop(client, None)
-        first = self._first_requests.get(client)
-        has_agreed = first is not None and first.done and first.error is None
-        if offer is not None and error is None and has_agreed:
-            self._kept[client] = offer
+        is_lost = error is not None and isinstance(error.__cause__, MsgConnectionError)
+        if is_lost or self._has_refused(client):
+            self._kept.digests.pop(str(client), None)
+        if client in self._probed:
+            self._probed.remove(client)
+            self._kept.behind.discard(client)
+            return not is_lost
         nbytes = self._omitted_bytes.pop(client, None)
         if nbytes is None or not isinstance(error, RoleInteractionError):
             return False
         is_refused = any(error.remote_type == name and text in str(error) for name, text in _REFUSALS)
         if is_refused:  # by a new process, perhaps of another release
             self._first_requests.pop(client, None)
-        if is_refused or isinstance(error.__cause__, MsgConnectionError):
+        if is_refused or is_lost:
             self._mailbox.account.count_reused(client, self._channel, -nbytes)
         return is_refused
+
+    def cancel_call(self, client: RoleInstanceID, task: object, message: Message) -> None:
+        """Record that a call is cancelled. If its client has not taken it, the broker still delivers it."""
+        is_probe = client in self._probed
+        self._probed.discard(client)
+        self._omitted_bytes.pop(client, None)
+        if not isinstance(task, Invocation):
+            return
+        if task.has_arrived:
+            if is_probe:
+                self._kept.behind.discard(client)
+        elif _is_large(message):
+            self._kept.behind.add(client)
+            self._kept.digests.pop(str(client), None)
+
+
+def _is_large(message: Message) -> bool:
+    """Return True if a message costs more to send than to agree on."""
+    return payload_bytes([message.args, message.payloads]) >= WORTH_KEEPING_BYTES
 
 
 def _reference_to_model(message: Message) -> PayloadReference | None:
