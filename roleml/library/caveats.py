@@ -43,6 +43,21 @@ class CaveatKind(str, Enum):
     UNKNOWN_CATEGORIES = "unknown-categories"
     VALUES_MISSING = "values-missing"
     SAMPLES_LEFT_OUT = "samples-left-out"
+    BEGAN_WITHOUT_SITES = "began-without-sites"
+    ENDED_WITHOUT_SITES = "ended-without-sites"
+
+
+class SiteAbsence(str, Enum):
+    """The reasons why a run at a hub is without a site. Runs store these values in `Caveat.names`."""
+
+    OFFLINE = "offline"
+    PAUSED = "paused"
+    NOT_JOINED = "invited, but never joined"
+    REFUSED = "refused the run"
+    NOT_APPROVED = "no approval by the owner"
+    KEY_NOT_ACCEPTED = "key not accepted by all other sites"
+    FAILED = "failed"
+    REMOVED = "removed from the hub"
 
 
 #: the kinds that say why a hub has hidden scores, and the scores that are NaN then
@@ -143,6 +158,12 @@ _TEXTS = {
         "seed for them, which weakens the protection of records; upgrade RoleML there"
     ),
     CaveatKind.SITES_NOT_TESTED: "the clients' scores lack the samples of {sites}",
+    CaveatKind.BEGAN_WITHOUT_SITES: (
+        "the run began without {sites} ({reason}), so its result lacks those data"
+    ),
+    CaveatKind.ENDED_WITHOUT_SITES: (
+        "the run ended without {sites} ({reason}), so its result may lack those data"
+    ),
 }
 
 
@@ -152,7 +173,7 @@ class Caveat:
 
     kind: CaveatKind
     names: tuple[str, ...] = ()
-    """The columns or classes that it concerns."""
+    """The columns or classes that it concerns, or the reason why its sites were absent."""
     sites: tuple[str, ...] = ()
     """The sites or clients that it concerns. Empty if they are unknown, or must stay hidden."""
 
@@ -162,7 +183,9 @@ class Caveat:
             names += f" and {len(self.names) - _MOST_NAMES} more"
         sites = some_of(self.sites)
         of_sites = f" of {sites}" if sites else ""
-        return _TEXTS[self.kind].format(names=names, sites=sites or "some sites", of_sites=of_sites)
+        return _TEXTS[self.kind].format(
+            names=names, sites=sites or "some sites", of_sites=of_sites, reason=", ".join(self.names)
+        )
 
     def to_plain(self) -> dict[str, object]:
         """Return the caveat with only the types of JSON. `read_caveats` reads a list of such values."""

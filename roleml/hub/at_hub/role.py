@@ -27,6 +27,7 @@ from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
     HUB,
+    LARGEST_PIECE_BYTES,
     LONGEST_NOTE,
     OPEN,
     Assignment,
@@ -89,6 +90,8 @@ class Hub(Role, Runnable):
         self._saving = threading.Lock()
         self._schedule = Schedule(time.time())
         self._submissions: dict[str, Packed] = {}
+        #: the results of `Submission.for_sites` that lack some weights, by digest
+        self._site_copies: dict[str, Packed] = {}
         self._announced: dict[int, tuple[str, bool]] = {}
         self._ended = threading.Event()
         self._keys = KeyDirectory(runs.with_name("keys.json"))
@@ -108,12 +111,15 @@ class Hub(Role, Runnable):
         with suppress(OSError):  # the hub can work without its record, but not with one of a later format
             self._record.lines()
         state, self._submissions = self._store.load()
+        for packed in self._submissions.values():
+            with suppress(ValueError):  # each machine refuses such a run, and says why
+                self._site_copies |= _site_copy_by_digest(Submission.unpack(packed))
         schedule = self._schedule
         now = time.time()
         schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
         self._last_deleted = state.last_deleted
         for name, labels in state.devices.items():
-            schedule.check_in(name, CheckIn(labels=labels), now)
+            schedule.check_in(name, CheckIn(labels=labels, works_for=state.works_for.get(name)), now)
             schedule.lose(name, now)
         for ticket in schedule.open:
             if ticket.digest not in self._submissions:
@@ -142,9 +148,14 @@ class Hub(Role, Runnable):
                     self._submissions = {
                         each.digest: self._submissions[each.digest] for each in schedule.open
                     }
+                    for digest in self._site_copies.keys() - self._submissions.keys():
+                        del self._site_copies[digest]
+                    works_for = {name: each.told.works_for for name, each in schedule.members.items()}
                     devices = {name: each.told.labels for name, each in schedule.members.items()}
                     tickets = list(map(copy.copy, schedule.tickets.values()))
-                    self._state = State(tickets, devices, last_deleted=self._last_deleted)
+                    self._state = State(
+                        tickets, devices, last_deleted=self._last_deleted, works_for=works_for
+                    )
                 state = self._state
                 submissions = dict(self._submissions)
                 ended = schedule.take_ended()
@@ -167,6 +178,7 @@ class Hub(Role, Runnable):
         """Remove the sites, and end the runs of the users, that the settings do not admit."""
         schedule = self._schedule
         self._applied = settings
+        schedule.invited = list(settings.devices or ())
         for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
             schedule.remove(name)
         for ticket in schedule.open:
@@ -216,13 +228,43 @@ class Hub(Role, Runnable):
         with self._lock:
             self._schedule.lose(device.actor_name, time.time())
 
+    @MemberHandler("device", "back")
+    def on_back(self, device: RoleInstanceID, _: MemberChange) -> None:
+        with self._lock:
+            self._schedule.record_reconnection(device.actor_name, time.time())
+
+    @Service(expand=True)
+    def read_submission(
+        self, caller: RoleInstanceID, digest: str, offset: int, nbytes: int
+    ) -> dict[str, Any] | None:
+        """Return a `piece` of a submission and its `total` size, or None if it is not in the caller's orders.
+
+        A site does not get the weights that only the server needs.
+        """
+        name = caller.actor_name
+        self.require(
+            offset >= 0 and nbytes > 0, "'offset' must not be negative, and 'nbytes' must be positive"
+        )
+        with self._lock:
+            run = next((each for each in self._schedule.orders(name).runs if each.digest == digest), None)
+            if run is None:
+                return None
+            packed = self._submissions[digest]
+            if name != HUB:
+                packed = self._site_copies.get(digest, packed)
+            piece = memoryview(packed)[offset : offset + min(nbytes, LARGEST_PIECE_BYTES)]
+            self._schedule.record_download(name, run.number, offset, len(piece), len(packed))
+        return {"piece": bytes(piece), "total": len(packed)}
+
     @Service(expand=True)
     def get_submission(self, caller: RoleInstanceID, token: str) -> Packed | None:
-        """Return the submission of a run in the caller's orders, or None if it is no longer among them."""
+        """Return a whole submission to a site of an earlier release, or None if it is not in its orders."""
         with self._lock:
-            for each in self._schedule.orders(caller.actor_name).runs:
-                if each.token == token:
-                    return self._submissions[self._schedule.tickets[each.number].digest]
+            for run in self._schedule.orders(caller.actor_name).runs:
+                if run.token == token:
+                    packed = self._submissions[run.digest]
+                    self._schedule.record_download(caller.actor_name, run.number, 0, len(packed), len(packed))
+                    return packed
         return None
 
     @Service(expand=True)
@@ -251,6 +293,7 @@ class Hub(Role, Runnable):
             raise CallerError(str(error)) from error
         study = submission.study
         stored = moved_to_disk(packed)
+        site_copy = _site_copy_by_digest(submission)
         tickets = self._schedule.tickets
         folders = [int(each.name) for each in self._runs.glob("*") if each.name.isdecimal()]
         with self._as_user(caller) as visible:
@@ -267,8 +310,10 @@ class Hub(Role, Runnable):
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
                 tickets[number].submitted = time.time()
+                tickets[number].submission_bytes = len(packed)
                 tickets[number].labelled = {label: [] for label in study.labels}
                 self._submissions[submission.digest] = stored
+                self._site_copies |= site_copy
                 self._applied = None
             ticket = tickets[number]
         if is_new:
@@ -431,3 +476,10 @@ class Hub(Role, Runnable):
                 if (line.event, line.number) == ("deleted", number) and is_visible:
                     return f"{line.by} has deleted run {number} from the hub"
         return f"{user} has no run {number}"
+
+
+def _site_copy_by_digest(submission: Submission) -> dict[str, Packed]:
+    """Return the packed result of `for_sites` under its digest, or `{}` if sites need all weights."""
+    if not submission.study.server_weights:
+        return {}
+    return {submission.digest: moved_to_disk(submission.for_sites().pack())}

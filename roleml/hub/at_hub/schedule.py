@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 from roleml.hub.at_hub.consent import describe_missing_consent, devices_without_consent
 from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, Assignment, CheckIn, Orders
 from roleml.hub.common.status_text import abbreviate_names
+from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.helpers import match_actors
-from roleml.shared.units import ago, counted
+from roleml.shared.units import ago, counted, size
 
-#: A site without a check-in for this long is offline, even if it is connected.
+#: A site without a check-in for this long is offline, even if it is connected, unless it downloads a run.
 SILENT_S = 45.0
 #: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
@@ -67,6 +68,11 @@ class Ticket:
     notes: list[str] = field(default_factory=list)
     #: see `Assignment.min_counts`
     min_counts: dict[str, int] = field(default_factory=dict)
+    #: see `Assignment.submission_bytes`
+    submission_bytes: int = 0
+    #: the fitting sites that it has begun without, and those that it has ended without: see `SiteAbsence`
+    began_without: dict[str, str] = field(default_factory=dict)
+    ended_without: dict[str, str] = field(default_factory=dict)
 
     @property
     def needed(self) -> int:
@@ -81,6 +87,7 @@ class Ticket:
         self.waits = True
         self.failures = {}
         self.min_counts = {}
+        self.began_without = {}
 
 
 @dataclass
@@ -92,6 +99,8 @@ class Member:
     #: the last time at which the site could work
     available: float
     online: bool = True
+    #: True if it was sent a submission, or a piece of one, since its last check-in
+    is_downloading: bool = False
 
     @property
     def works(self) -> bool:
@@ -118,6 +127,8 @@ class _Roster:
     hosts: dict[str, str] | None = None
     #: see `Ticket.left_out`; it is computed together with `hosts`
     left_out: dict[str, list[str]] = field(default_factory=dict)
+    #: the received and the total bytes of each site that needs several pieces for the submission
+    downloads: dict[str, tuple[int, int]] = field(default_factory=dict)
 
 
 class Schedule:
@@ -144,6 +155,8 @@ class Schedule:
         self._ended: list[Ticket] = []
         #: the fingerprint of the signing keys that the hub passes on
         self.key_fingerprint = ""
+        #: the sites in the hub's file, whether they have joined or not
+        self.invited: list[str] = []
 
     @property
     def open(self) -> list[Ticket]:
@@ -185,6 +198,27 @@ class Schedule:
             member.online = False
             self._update_rosters(name)
 
+    def record_reconnection(self, name: str, now: float) -> None:
+        """Give an offline site that has connected again the time to check in, or to finish its download."""
+        member = self.members.get(name)
+        if member is None or member.online or member.told.paused:
+            return
+        member.available = now
+        if member.is_downloading:
+            member.online = True
+            self._update_rosters(name)
+
+    def record_download(self, name: str, number: int, offset: int, nbytes: int, total: int) -> None:
+        """Record that a site is sent `nbytes` of a run's submission, which delay its next check-in."""
+        if name == HUB or name not in self.members:
+            return
+        ticket = self.tickets[number]
+        ticket.submission_bytes += nbytes
+        self.members[name].is_downloading = True
+        if offset:
+            self._roster(ticket).downloads[name] = (offset, total)
+            self._has_news = True
+
     def remove(self, name: str) -> None:
         """Forget a site that the hub no longer admits."""
         del self.members[name]
@@ -216,6 +250,9 @@ class Schedule:
                     each.labelled,
                     self._candidates(each, name),
                     each.min_counts if name == HUB else {},
+                    digest=each.digest,
+                    submission_bytes=each.submission_bytes if name == HUB else 0,
+                    given_up=list(self._absent_hosts(each)) if name == HUB and not each.waits else [],
                 )
                 for each in self.open
                 if name == HUB or name in self._roster(each).asked
@@ -252,6 +289,7 @@ class Schedule:
         """Give an open run its final state, and forget the oldest ended runs beyond `KEPT_RUNS`."""
         ticket.last = self.activity(HUB, ticket)
         ticket.present = len(self.present(ticket))
+        ticket.ended_without = self._absent_hosts(ticket)
         ticket.state = state
         ticket.reason = reason
         ticket.ended = now
@@ -271,7 +309,7 @@ class Schedule:
     def advance(self, now: float) -> bool:
         """End and start the runs that are due. Return false if no run or site has changed."""
         for name, member in self.members.items():
-            if member.online and now - member.seen > SILENT_S:
+            if member.online and not member.is_downloading and now - member.seen > SILENT_S:
                 self.lose(name, member.available)
         for ticket in self.open:
             refusals = self._roster(ticket).refusals
@@ -435,7 +473,11 @@ class Schedule:
             return f"it waits for the approval of {abbreviate_names(self._sort_machines(unapproved))}"
         ahead = not reserved.isdisjoint(devices)
         reserved |= devices
-        if roster.due:
+        downloading = self._sort_machines(roster.due & roster.downloads.keys() & devices)
+        if downloading:
+            received, total = min(roster.downloads[name] for name in downloading)
+            return f"it is being sent to {abbreviate_names(downloading)}: {size(received)} of {size(total)}"
+        if roster.due - roster.downloads.keys():
             return "the sites are being asked"
         if not all(map(self._has_seen_keys, devices)):
             self._has_news = True  # the fingerprint may change without news of these sites
@@ -459,12 +501,50 @@ class Schedule:
         ticket.began = now
         if len(hosts) != len(ticket.actors):
             ticket.left_out = roster.left_out
+            ticket.began_without = self._unused_sites(ticket)
         ticket.labelled = {
             label: [name for name in hosts.values() if label in self.members[name].told.labels]
             for label in ticket.labelled
         }
         ticket.token = _new_token()  # all sites that were asked know the old one
         return ""
+
+    def _unused_sites(self, ticket: Ticket) -> dict[str, str]:
+        """Return why a run begins without each site that fits it. Those of other users only are not named."""
+        reasons = {}
+        for name in self._sort_machines(self._roster(ticket).asked - set(ticket.hosts.values())):
+            users = self.members[name].told.works_for
+            if users is None or ticket.owner in users:
+                reasons[name] = self._why_absent(name, ticket).value
+        if not ticket.fleet.labels:  # a site tells its labels when it joins
+            for name in match_actors(self.invited, ticket.fleet.devices):
+                if name not in self.members:
+                    reasons[name] = SiteAbsence.NOT_JOINED.value
+        return reasons
+
+    def _absent_hosts(self, ticket: Ticket) -> dict[str, str]:
+        """Return the sites of an open run that cannot work for it now, each with the reason."""
+        able = self._roster(ticket).able
+        return {
+            name: self._why_absent(name, ticket).value for name in ticket.hosts.values() if name not in able
+        }
+
+    def _why_absent(self, name: str, ticket: Ticket) -> SiteAbsence:
+        """Return why a site that fits an open run does not work for it."""
+        member = self.members.get(name)
+        if member is None:
+            return SiteAbsence.REMOVED
+        if member.told.verdicts.get(ticket.token):
+            return SiteAbsence.REFUSED
+        if self.activity(name, ticket).error:
+            return SiteAbsence.FAILED
+        if not member.online:
+            return SiteAbsence.OFFLINE
+        if member.told.paused:
+            return SiteAbsence.PAUSED
+        if name in ticket.left_out:
+            return SiteAbsence.KEY_NOT_ACCEPTED
+        return SiteAbsence.NOT_APPROVED
 
     def _describe_wishes(self, ticket: Ticket) -> str:
         """Return words such as " with the label gpu" if the run's section `fleet` excludes sites."""
@@ -503,6 +583,7 @@ def _scheduling_state(told: CheckIn) -> object:
     }
     return (
         told.labels,
+        told.works_for,
         told.max_runs,
         told.min_count,
         told.paused,

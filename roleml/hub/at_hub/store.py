@@ -38,6 +38,8 @@ class State:
     revision: int = field(default=0, compare=False)
     #: the highest number of a deleted run, which no later run may get
     last_deleted: int = 0
+    #: `CheckIn.works_for` of each known site
+    works_for: dict[str, list[str] | None] = field(default_factory=dict)
 
 
 class Place(Protocol):

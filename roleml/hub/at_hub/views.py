@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from roleml.hub.at_hub.consent import describe_missing_consent
 from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
 from roleml.hub.common.checksums import changed_data_warning
 from roleml.hub.common.messages import HUB, OPEN, Activity, DeviceView, RunView
+from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago
 
@@ -40,6 +41,13 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         warnings.append(
             f"it began without {', '.join(ticket.left_out)}: {describe_missing_consent(ticket.left_out)}"
         )
+    explained = {*ticket.left_out, *ticket.refusals}
+    unexplained = {name: reason for name, reason in ticket.began_without.items() if name not in explained}
+    warnings += map(str, _absence_caveats(CaveatKind.BEGAN_WITHOUT_SITES, unexplained))
+    caveats = _absence_caveats(CaveatKind.BEGAN_WITHOUT_SITES, ticket.began_without)
+    if ticket.state not in OPEN:
+        failed = dict.fromkeys(ticket.failures, SiteAbsence.FAILED.value)
+        caveats += _absence_caveats(CaveatKind.ENDED_WITHOUT_SITES, ticket.ended_without | failed)
     return RunView(
         ticket.number,
         ticket.owner,
@@ -60,8 +68,14 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         failures=ticket.failures,
         submitted=ticket.submitted or ticket.began or ticket.ended,
         notes=ticket.notes,
+        caveats=[caveat.to_plain() for caveat in caveats],
         queue_filter=server.queue_filter if ticket.state == "running" else "",
     )
+
+
+def _absence_caveats(kind: CaveatKind, reasons: Mapping[str, str]) -> list[Caveat]:
+    """Return one caveat for all sites with the same reason, given the reason of each absent site."""
+    return merge_caveats(Caveat(kind, (reason,), (site,)) for site, reason in reasons.items())
 
 
 def device_views(

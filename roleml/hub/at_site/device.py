@@ -13,6 +13,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
+from roleml.hub.at_site.submissions import Submissions
 from roleml.hub.at_site.trial import WaitingRuns
 from roleml.hub.common.messages import (
     BUSY_S,
@@ -35,7 +36,6 @@ from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
-from roleml.shared.spool import moved_to_disk
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -78,6 +78,7 @@ class Device(Role, Runnable):
         self._waiting = WaitingRuns(record.folder) if record else None
         self._settings = settings
         self._parts = parts
+        self._downloads = Submissions(self, record.folder if record else None)
         self._submissions: dict[str, Packed] = {}
         self._verdicts: dict[str, str] = {}
         self._unapproved: list[str] = []
@@ -149,26 +150,22 @@ class Device(Role, Runnable):
             self._due.set()
         if orders.keys is not None and fingerprint(orders.keys) != told.keys_seen:
             self._due.set()  # runs wait until the hub knows which keys this site accepts
-        found = {each.token: self._fetch_submission(each.token) for each in orders.runs}
-        self._submissions = {token: packed for token, packed in found.items() if packed}
+        self._submissions = self._downloads.fetch(orders.runs)
+        if self._downloads.is_downloading:
+            self._due.set()
         runs = [each for each in orders.runs if each.token in self._submissions]
         self._judged = {each.token: self._judge(settings, each) for each in runs}
         verdicts = {each.token: self._verdict(settings, each) for each in runs}
         self._verdicts = {token: each for token, each in verdicts.items() if each is not None}
         self._unapproved = [token for token, each in verdicts.items() if each is None]
         accepted = [each for each in runs if each.hosts and verdicts[each.token] == ""]
-        parts.want([(each, self._submissions[each.token]) for each in accepted])
+        # After a restart, the supervisor would delete the checkpoints of a run that is still downloading.
+        if all(each.token in self._submissions for each in orders.runs if each.hosts):
+            parts.want([(each, self._submissions[each.token]) for each in accepted])
         self._record_ends(orders)
         if (self._verdicts, self._unapproved) != (told.verdicts, told.unapproved):
             self._due.set()
         return orders
-
-    def _fetch_submission(self, token: str) -> Packed | None:
-        """Return a run's packed submission from the cache or the hub, or None if the run has ended."""
-        if token in self._submissions:
-            return self._submissions[token]
-        packed: bytes | None = self.call(HUB_ROLE, "get-submission", {"token": token})
-        return moved_to_disk(packed) if isinstance(packed, bytes) else packed
 
     def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
         """Check a run against the settings and the accepted keys, or return the cached result."""
@@ -178,7 +175,8 @@ class Device(Role, Runnable):
         submission = None
         result: Use | str
         try:
-            submission = Submission.unpack(self._submissions[run.token]).without_weights()
+            packed = self._submissions[run.token]
+            submission = Submission.unpack(packed, at_site=settings.name != HUB).without_weights()
             if self._record is None:
                 result = refusal_reason(settings, run, submission) or Use()
             else:

@@ -36,7 +36,7 @@ from roleml.shared.usage import CommandError
 def try_job(folder: Path) -> None:
     """Try each role of the job in a folder, and print the results. Raises whatever the run's code raises."""
     job = Job.read(folder)
-    submission = Submission.unpack((folder / SUBMISSION).read_bytes())
+    submission = Submission.unpack((folder / SUBMISSION).read_bytes(), at_site=True)
     reason = refusal_reason(job.settings, job.assignment, submission)
     if reason:
         raise CommandError(f"the site refuses the run: {reason}")

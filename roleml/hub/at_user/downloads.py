@@ -13,7 +13,7 @@ from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
 from roleml.hub.execution.supervisor import SERVER_STOP_S
-from roleml.library.caveats import Caveat
+from roleml.library.caveats import Caveat, read_caveats
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.runs.folder import RUN, RUNS
 from roleml.runs.notes import Line, RunNotes, add_notes
@@ -65,8 +65,10 @@ class RunCopy:
             run = Run.read(self.folder)
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()
-        if RUN in self._copied and (view.notes or view.warnings):
-            add_notes(self.folder, _notes_in(view), caveats_in_notes(view.notes))
+        if RUN in self._copied and (view.notes or view.warnings or view.caveats):
+            add_notes(
+                self.folder, _notes_in(view), [*read_caveats(view.caveats), *caveats_in_notes(view.notes)]
+            )
         return RUN in files
 
     def _download(self, name: str, file: Path, *, grows: bool) -> bool:
@@ -89,7 +91,8 @@ class RunCopy:
 
 def _notes_in(view: RunView) -> list[Line]:
     """Return the submitter's notes and the hub's warnings, which are in the queue and not in the folder."""
-    lines = [("warning", text) for text in view.warnings]
+    caveats = set(map(str, read_caveats(view.caveats)))
+    lines = [("warning", text) for text in view.warnings if text not in caveats]
     for note in view.notes:
         label, _, text = note.partition(": ")
         lines.append((label, text))

@@ -24,6 +24,8 @@ BUSY_S = 1.0
 IDLE_S = 10.0
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
+#: The most bytes of a submission in one answer.
+LARGEST_PIECE_BYTES = 16 << 20
 #: the characters that the hub keeps of each note of a submitter
 LONGEST_NOTE = 1000
 #: The one release that withholds identifiers without saying so, in both forms of `version_with_commit`.
@@ -133,6 +135,12 @@ class Assignment:
     candidates: list[str] | None = field(default=None, compare=False)
     #: only for the hub: the highest `min_count` that each site has had during the run, if it is above 1
     min_counts: dict[str, int] = field(default_factory=dict)
+    #: the digest of the submission, which outlasts the token; empty if the hub lacks `read-submission`
+    digest: str = field(default="", compare=False)
+    #: only for the hub: the bytes of the submission that have travelled, from the user and to the sites
+    submission_bytes: int = field(default=0, compare=False)
+    #: only for the hub, unless it `waits`: the sites that cannot work for the run at the moment
+    given_up: list[str] = field(default_factory=list, compare=False)
 
     def __post_init__(self) -> None:
         if not self.token.isalnum():  # it becomes the name of a folder
@@ -183,6 +191,8 @@ class RunView:
     queue_filter: str = ""
     #: during a long round, the batch that the slowest site has reached
     batches: str = ""
+    #: the caveats about the sites that it has begun or ended without: see `read_caveats`
+    caveats: list[dict[str, Any]] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

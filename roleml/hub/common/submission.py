@@ -154,6 +154,21 @@ class Study:
         return {text for each in values for text in (*each.path, each.value) if isinstance(text, str)}
 
     @property
+    def server_weights(self) -> set[str]:
+        """The files of weights that only the server's roles name. Sites get that model in the first round."""
+        if not self.weight_checksums or "server" in self.actors:
+            return set()
+        of_server = set()
+        of_others = set()
+        for each in values_in(self.config):
+            if isinstance(each.value, str) and each.value in self.weight_checksums:
+                if each.path[:2] == ("roles", "server"):
+                    of_server.add(each.value)
+                else:
+                    of_others.add(each.value)
+        return of_server - of_others
+
+    @property
     def labels(self) -> list[str]:
         """The site labels that name the groups of a hierarchy in this run."""
         if self.actors:
@@ -251,8 +266,11 @@ class Submission:
         return Submission(content, sign(content, key_file), weights)
 
     @staticmethod
-    def unpack(packed: Packed) -> Submission:
-        """Undo `pack`, and check the form. Nothing is imported. Raises ValueError for an invalid one."""
+    def unpack(packed: Packed, *, at_site: bool = False) -> Submission:
+        """Undo `pack`, and check the form. Nothing is imported. Raises ValueError for an invalid one.
+
+        With `at_site`, it may lack the weights that `for_sites` leaves out.
+        """
         try:
             submission = from_mapping(Submission, _decode(packed))
             submission.check_size()
@@ -264,9 +282,18 @@ class Submission:
         if len(packed) > MOST_BYTES + sum(map(len, submission.weights.values())):
             raise ValueError(f"a run may have {MOST_BYTES >> 20} MiB of settings and code")
         _check_study(study)
-        if _checksums(submission.weights) != study.weight_checksums:
+        omitted = study.server_weights - submission.weights.keys() if at_site else set()
+        expected = {name: each for name, each in study.weight_checksums.items() if name not in omitted}
+        if _checksums(submission.weights) != expected:
             raise ValueError("the weights are not those with which the run was submitted")
         return submission
+
+    def for_sites(self) -> Submission:
+        """Return the submission without `Study.server_weights`. Its digest and its signature stay valid."""
+        omitted = self.study.server_weights
+        return replace(
+            self, weights={name: each for name, each in self.weights.items() if name not in omitted}
+        )
 
     def without_weights(self) -> Submission:
         """Return the submission with empty files of weights. A site's rules only need their names."""

@@ -67,9 +67,10 @@ from roleml.shared.units import ago
 
 logger = logging.getLogger("roleml.hub")
 
-#: The time for handlers when a site's run ends, and for sites to start if the server does not wait.
+#: The time for handlers when a site's run ends.
 STOP_S = 1.0
-START_S = 10.0
+#: The time for the remaining sites to start and connect, once a run goes on without some.
+START_S = 60.0
 
 
 class _Builder(ActorBuilder):
@@ -106,7 +107,8 @@ class RunProcess:
         self._folder = folder
         self._job = job
         self._reporter = reporter
-        self._submission = Submission.unpack((folder / SUBMISSION).read_bytes())
+        at_site = job.settings.name != HUB
+        self._submission = Submission.unpack((folder / SUBMISSION).read_bytes(), at_site=at_site)
         self._study = self._submission.study.with_labels(placed.labelled)
         self._hosts = placed.hosts
         self._configs = self._study.configs(self._hosts)
@@ -295,6 +297,7 @@ class RunProcess:
         """Wait until the roles of these actors have started."""
         asker = next(iter(self._actors.values()))
         missing = set(names) - self._actors.keys() - self._awaited
+        missing = {name for name in missing if self._hosts.get(name) not in self._job.assignment.given_up}
         end_s = math.inf if self._job.assignment.waits else time.monotonic() + START_S
         pause_s = 0.1
         self._awaited |= missing

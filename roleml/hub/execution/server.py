@@ -195,7 +195,7 @@ class Server(ExitStack):
             outcome,
             actors=len(configs),
             messages_sent=sent.messages,
-            bytes_sent=sent.nbytes,
+            bytes_sent=sent.nbytes + self._assignment.submission_bytes,
             warnings=warnings,
         )
 
