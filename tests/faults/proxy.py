@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
+import struct
 import threading
 from collections.abc import Coroutine
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, TypeVar
 
@@ -14,16 +17,37 @@ T = TypeVar("T")
 PIECE_BYTES = 64 * 1024
 
 
+@dataclass
+class Direction:
+    """One direction of a line. All connections share its rate and its counts."""
+
+    bytes_per_s: float | None = None
+    #: all connections are reset each time that this direction has carried so many bytes
+    reset_after_bytes: int | None = None
+    nbytes: int = 0
+    bytes_since_reset: int = 0
+    busy_until_s: float = 0.0
+
+
 class Proxy:
     """A proxy that forwards all connections of its port. A context manager.
 
-    `cut` closes all connections and refuses new ones. `freeze` keeps them but forwards nothing, like a pulled
-    cable. `mend` ends both. `bytes_per_s` limits each direction of each connection.
+    `reset` breaks all connections. `cut` also closes each new one at once, and `refuse` does not even accept
+    them. `freeze` keeps them but forwards nothing, like a pulled cable. `mend` ends all three.
+
+    `up` leads to the broker, and `down` comes from it. Unlike their rates, `bytes_per_s` limits each connection
+    by itself. With ``small_buffers``, the sockets at both ends hold little, as on a real slow line. Otherwise
+    they take megabytes.
     """
 
-    def __init__(self, target_port: int) -> None:
+    def __init__(self, target_port: int, *, small_buffers: bool = False) -> None:
         self._target = target_port
+        self._small_buffers = small_buffers
         self.port = 0
+        self.up = Direction()
+        self.down = Direction()
+        self.round_trip_s = 0.0
+        self.resets = 0
         self.bytes_per_s: float | None = None
         #: bytes that arrived while it was frozen, and while it was slow
         self.held_bytes = self.slowed_bytes = 0
@@ -51,6 +75,12 @@ class Proxy:
     def connections(self) -> int:
         return len(self._writers) // 2
 
+    def reset(self) -> None:
+        self._do(self._reset())
+
+    def refuse(self) -> None:
+        self._do(self._refuse())
+
     def cut(self) -> None:
         self._do(self._hang_up(cut=True))
 
@@ -63,10 +93,36 @@ class Proxy:
     def _do(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(120)
 
+    def _new_socket(self) -> socket.socket:
+        new = socket.socket(proto=socket.IPPROTO_TCP)  # asyncio then turns Nagle's algorithm off
+        new.setblocking(False)
+        new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if self._small_buffers:
+            new.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 << 10)
+            # Linux derives the send buffer of the other end from the size of a segment.
+            new.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+        return new
+
     async def _listen(self) -> None:
         self._flowing.set()
-        self._server = await asyncio.start_server(self._connected, "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
+        listener = self._new_socket()
+        listener.bind(("127.0.0.1", self.port))
+        self._server = await asyncio.start_server(self._connected, sock=listener)
+        self.port = listener.getsockname()[1]
+
+    async def _refuse(self) -> None:
+        assert self._server is not None
+        self._server.close()
+        await self._reset()
+
+    async def _reset(self) -> None:
+        self.resets += 1
+        self.up.bytes_since_reset = self.down.bytes_since_reset = 0
+        for writer in list(self._writers):
+            if not writer.is_closing():
+                no_linger = struct.pack("ii", 1, 0)
+                writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+                writer.transport.abort()
 
     async def _close(self) -> None:
         assert self._server is not None
@@ -84,34 +140,68 @@ class Proxy:
         if cut:
             for writer in list(self._writers):
                 writer.transport.abort()
+        elif self._server is not None and not self._server.is_serving():
+            await self._listen()
 
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._cut:
             writer.transport.abort()
             return
+        onward = self._new_socket()
         try:
-            there, back = await asyncio.open_connection("127.0.0.1", self._target)
-        except OSError:
+            await self._loop.sock_connect(onward, ("127.0.0.1", self._target))
+            there, back = await asyncio.open_connection(sock=onward)
+        except (OSError, asyncio.CancelledError):
+            onward.close()
             writer.transport.abort()
             return
         self._writers |= {writer, back}
         try:
-            await asyncio.gather(self._pass(reader, back), self._pass(there, writer))
+            await asyncio.sleep(self.round_trip_s)  # the handshake of TCP
+            await asyncio.gather(self._pass(reader, back, self.up), self._pass(there, writer, self.down))
         finally:
             self._writers -= {writer, back}
 
-    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            while piece := await reader.read(PIECE_BYTES):
-                if not self._flowing.is_set():
-                    self.held_bytes += len(piece)
-                    await self._flowing.wait()
-                if self.bytes_per_s is not None:
-                    self.slowed_bytes += len(piece)
-                    await asyncio.sleep(len(piece) / self.bytes_per_s)
+    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Direction) -> None:
+        travelling = asyncio.Queue[tuple[float, bytes]](256)
+        delivering = asyncio.create_task(self._deliver(travelling, writer))
+        with contextlib.suppress(OSError):
+            while piece := await reader.read(min(PIECE_BYTES, int((way.bytes_per_s or 1e9) / 20))):
+                if writer.is_closing():
+                    break
+                await self._wait_for_line(len(piece), way)
+                await travelling.put((self._loop.time() + self.round_trip_s / 2, piece))
+                way.nbytes += len(piece)
+                way.bytes_since_reset += len(piece)
+                if way.reset_after_bytes is not None and way.bytes_since_reset > way.reset_after_bytes:
+                    await self._reset()
+        await travelling.put((0.0, b""))
+        await delivering
+
+    async def _wait_for_line(self, nbytes: int, way: Direction) -> None:
+        if not self._flowing.is_set():
+            self.held_bytes += nbytes
+            await self._flowing.wait()
+        if self.bytes_per_s is not None:
+            self.slowed_bytes += nbytes
+            await asyncio.sleep(nbytes / self.bytes_per_s)
+        if way.bytes_per_s is not None:
+            start_s = max(way.busy_until_s, self._loop.time() - 0.02)  # makes up for a late wake-up
+            way.busy_until_s = start_s + nbytes / way.bytes_per_s
+        await asyncio.sleep(way.busy_until_s - self._loop.time())
+
+    async def _deliver(
+        self, travelling: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter
+    ) -> None:
+        """Write each piece when it is due. An empty one ends the connection."""
+        while True:
+            due_s, piece = await travelling.get()
+            if not piece:
+                writer.transport.abort()
+                return
+            if due_s > self._loop.time():
+                await asyncio.sleep(due_s - self._loop.time())
+            if not writer.is_closing():
                 writer.write(piece)
-                await writer.drain()
-        except OSError:
-            pass
-        finally:
-            writer.transport.abort()
+                with contextlib.suppress(OSError):
+                    await writer.drain()
