@@ -86,6 +86,7 @@ TIME_OF_DAY = {
     "roleml/hub/execution/journal.py",
     "roleml/hub/execution/process.py",
     "roleml/hub/at_hub/role.py",
+    "roleml/hub/site_rules/site_record.py",  # the age of a file
     "roleml/monitoring/problems.py",
     "roleml/core/actor/reports.py",
     "roleml/core/actor/subscriptions.py",

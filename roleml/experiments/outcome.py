@@ -125,6 +125,8 @@ class Outcome:
             lines += [printable(f"caveat: {caveat}") for caveat in result.caveats]
             if result.cost is not None and result.cost.slowest:
                 lines.append(printable(f"slowest: {result.cost.slowest}"))
+            if result.cost is not None and result.cost.advice:
+                lines.append(printable(f"faster: {result.cost.advice}"))
         if self.workers_note:
             lines.append(printable(f"workers: {self.workers_note}"))
         if self.why_separate:

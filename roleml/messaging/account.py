@@ -80,7 +80,7 @@ class Account:
 
     Args:
         process: a name that no other process has.
-        reveals_times: False if other actors may only learn bytes from it.
+        reveals_times: False if other actors may only learn bytes from it, and the times of its downloads.
     """
 
     def __init__(self, actor: str, process: str = "", *, reveals_times: bool = True) -> None:
@@ -311,7 +311,15 @@ class Account:
             if serving.has_called:
                 chain = shorten_chain(steps_in(self.chain_of(serving, now_s)))
         if not self._reveals_times:
-            return Note(request.purpose, request.meter, False, nbytes, caused, updates)
+            return Note(
+                request.purpose,
+                request.meter,
+                False,
+                nbytes,
+                caused,
+                updates,
+                request_transfer=request.transfer,
+            )
         queued_s = serving.began_s - serving.arrived_s
         return Note(
             request.purpose, request.meter, False, nbytes, caused, updates,

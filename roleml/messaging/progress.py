@@ -10,6 +10,8 @@ from roleml.shared.units import ago, size, size_out_of
 
 #: Transfers are shown only after this time, so that quick ones add no lines.
 NOTICEABLE_S = 3.0
+#: From this time on, a transfer is a phase of its own in the account of a call.
+ACCOUNTED_S = 0.25
 #: A transfer without a chunk for this time is shown as stalled, and not with its last rate.
 STANDSTILL_S = 45.0
 #: The rate is the mean since a chunk that is between one and two of these periods old.

@@ -60,7 +60,7 @@ def participation_lines(result: RunResult) -> Iterator[Line]:
 
 
 def cost_lines(cost: Cost | None) -> Iterator[Line]:
-    """Yield the line `cost` of a finished run, and the line `slowest` if the rounds have taken any time."""
+    """Yield the line `cost` of a finished run, and lines on what its rounds have waited for."""
     if cost is None:
         return
     took = format_run_time(cost.seconds, cost.real_seconds)
@@ -75,6 +75,8 @@ def cost_lines(cost: Cost | None) -> Iterator[Line]:
         yield "cost", f"{size(cost.learning_bytes)} sent, {took}"
     if cost.slowest:
         yield "slowest", cost.slowest
+    if cost.advice:
+        yield "faster", cost.advice
 
 
 def as_table(lines: Iterable[Line]) -> str:

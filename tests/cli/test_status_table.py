@@ -141,6 +141,6 @@ def test_three_long_calls_of_each_kind_are_listed_and_the_others_counted(more: i
         "! a rejected 2 messages: old",
         *["  a has waited 60 s for the task b/r.t, which is running"] * 3,
         *["  a waits for 2 more that are running"][:more],
-        "  a has 5 B of 9 B of a payload from b",
-        "  a has 5 B of a payload from b/r",
+        "  a: receiving from b, 5 of 9 B",
+        "  a: receiving from b/r, 5 B",
     ]

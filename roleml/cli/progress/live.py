@@ -71,8 +71,8 @@ def picture(progress: Progress, width: int) -> RenderableType:
     It is laid out here, because the tables of rich take several times as long, at the expense of the run.
     """
     parts = [_headline(progress, width)]
-    if progress.batches:
-        parts.append(Text(printable(progress.batches), style="cyan", no_wrap=True, overflow="ellipsis"))
+    details = filter(None, [progress.batches, *progress.transfers])
+    parts += [Text(printable(line), style="cyan", no_wrap=True, overflow="ellipsis") for line in details]
     if not progress.finished:
         parts.append(_members(progress, width))
     if progress.steps:

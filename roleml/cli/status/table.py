@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from roleml.core.actor.missed_events import describe_missed
+from roleml.core.actor.reports import transfers_in
+from roleml.messaging.progress import transfer_to_show
 from roleml.monitoring.problems import problems
 from roleml.monitoring.survey import Backlog, Sight, Survey
 from roleml.shared.printable import printable
@@ -177,10 +179,11 @@ def _delays(sight: Sight, survey: Survey) -> Iterator[str]:
             f"{sight.name}/{role} has a backlog of {counted(number, 'event')} in its process, "
             "which the broker's management pages cannot see"
         )
-    for payload in report["arriving"]:
-        whole = f" of {size(payload['total'])}" if payload["total"] else ""
-        source = payload["source"].rstrip("/")
-        yield f"{sight.name} has {size(payload['nbytes'])}{whole} of a payload from {source}"
+    for payload in transfers_in(report, "arriving"):
+        yield f"{sight.name}: receiving from {payload.source.rstrip('/')}, {payload.describe()}"
+    upload = transfer_to_show(transfers_in(report, "leaving"))
+    if upload is not None:
+        yield f"{sight.name}: sending, {upload.describe()}"
 
 
 def _long_calls(report: Mapping[str, Any]) -> list[Mapping[str, Any]]:

@@ -14,6 +14,8 @@ from roleml.shared.units import ago
 
 #: A handler seems to hang if it has neither computed nor waited for a call for this long.
 HANGING_S = 60.0
+#: An older check-in no longer tells how far an upload is. The next one may wait behind that upload.
+FRESH_S = 5.0
 
 
 def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
@@ -27,12 +29,13 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         if ticket.failures or server.without_update:  # a site may report its failure after the end
             not_counted = {*ticket.failures, *ticket.refusals, *server.without_update}
             present = min(present, len(set(ticket.hosts.values()) - not_counted))
+    transfers = _transfers(schedule, ticket, now) if ticket.state == "running" else {}
     waiting = {}
     hanging = []
     for name, activity in _awaited_machines(schedule, ticket).items():
         absence = _describe_absence(schedule, name, ticket, now)
-        waiting[name] = absence or _describe_work(activity)
-        if _seems_to_hang(activity) and not absence:
+        waiting[name] = absence or transfers.get(name) or _describe_work(activity)
+        if _seems_to_hang(activity) and not absence and name not in transfers:
             hanging.append(name)
     warnings = []
     if ticket.changed_data:
@@ -61,6 +64,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         hosts=ticket.hosts,
         present=present,
         waiting=waiting,
+        transfers=transfers,
         hanging=hanging,
         refusals=ticket.refusals,
         undecided=schedule.undecided(ticket) if ticket.state == "queued" else [],
@@ -133,6 +137,26 @@ def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]
         missing = ticket.waits and (name not in present or activity.state == "starting")
         if missing or actor in server.waits_for or _seems_to_hang(activity):
             found[name] = activity
+    return found
+
+
+def _transfers(schedule: Schedule, ticket: Ticket, now: float) -> dict[str, str]:
+    """Describe the slow transfers of a running run, by machine.
+
+    Only a site knows its downloads and its attempts. The server sees each upload, also of earlier releases.
+    """
+    server = schedule.activity(HUB, ticket)
+    at_hub = [text for actor, text in server.transfers.items() if actor not in ticket.hosts]
+    found = {HUB: at_hub[0]} if at_hub else {}
+    for actor, name in ticket.hosts.items():
+        member = schedule.members.get(name)
+        if member is None or not member.online:
+            continue
+        told = schedule.activity(name, ticket).transfers.get(actor)
+        seen = server.transfers.get(actor) if actor in server.waits_for else None
+        text = (told or seen) if now - member.seen < FRESH_S else (seen or told)
+        if text:
+            found[name] = text
     return found
 
 

@@ -14,10 +14,13 @@ from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, progress_cells
 from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
+from roleml.library.recorder.transfers import transfer_lines
 from roleml.messaging.exceptions import MsgConnectionError
 
 #: The interval at which the logs of a run are searched for new warnings.
 LOGS_S = 2.0
+#: The longest time between two lines about a transfer.
+TRANSFERS_S = 60.0
 
 
 class Say(Protocol):
@@ -34,6 +37,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     shown_lines: list[str] = []
     logs_due_s = 0.0
     batches_due_s = 0.0
+    transfers_due_s = 0.0
     with tempfile.TemporaryDirectory() as folder:
         warnings = RunWarnings(client, number, Path(folder))
         for view in client.follow(number):
@@ -57,6 +61,10 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                 if lines != shown_lines:
                     say(*lines)
                 shown_lines = lines
+            if view.transfers and monotonic() > transfers_due_s:
+                transfers_due_s = monotonic() + min(max(BATCHES_S, LEAST_SHARE * view.seconds), TRANSFERS_S)
+                for line in transfer_lines(view.transfers):
+                    say(line)
             shown_status = status
             shown_position = view.position
     assert view is not None
@@ -72,6 +80,7 @@ def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     if view.state == "finished":  # its processes end by themselves
         view = replace(view, waiting={})
     details = explain_state(view, warnings=view.state == "failed")
+    details = [line for line in details if line not in transfer_lines(view.transfers)]  # `watch` says them
     if view.reason and head == view.state:  # the first detail begins with the state
         return details
     return [head, *details]

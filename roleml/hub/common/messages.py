@@ -50,7 +50,7 @@ class Activity:
     #: only from the server: a text such as `round 3/10`, and the last metrics
     position: str = ""
     metrics: dict[str, float] = field(default_factory=dict)
-    #: the size of the messages that this process has sent
+    #: the size of this process's messages, as far as the broker has confirmed them
     nbytes: int = 0
     #: true if the site's data differ from those with which the run began
     data_changed: bool = False
@@ -62,6 +62,8 @@ class Activity:
     without_update: list[str] = field(default_factory=list)
     #: only from the server: see `Progress.batches`
     batches: str = ""
+    #: the slow transfers that this process sees, by actor: see `describe_transfers`
+    transfers: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -191,6 +193,8 @@ class RunView:
     queue_filter: str = ""
     #: during a long round, the batch that the slowest site has reached
     batches: str = ""
+    #: for each machine with a slow transfer, a text such as `sending, 5 of 12 MB, 0.25 Mbit/s, 4 min left`
+    transfers: dict[str, str] = field(default_factory=dict)
     #: the caveats about the sites that it has begun or ended without: see `read_caveats`
     caveats: list[dict[str, Any]] = field(default_factory=list)
 

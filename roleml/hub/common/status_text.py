@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
 from roleml.library.recorder.progress import clock
+from roleml.library.recorder.transfers import transfer_lines
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
 
@@ -86,7 +87,9 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
             lines.append(f"{who} failed in every round: {cause}")
     if warnings:
         lines += [f"warning: {each}" for each in run.warnings]
-    return lines + [f"{verb} {who} ({why})" for who, why in _group_by_text(run.waiting)]
+    waiting = {name: why for name, why in run.waiting.items() if why != run.transfers.get(name)}
+    lines += [f"{verb} {who} ({why})" for who, why in _group_by_text(waiting)]
+    return lines + transfer_lines(run.transfers)
 
 
 def run_table(runs: Sequence[RunView]) -> list[str]:

@@ -18,6 +18,7 @@ from typing import Any, NoReturn
 from roleml.core.actor.actor import BaseActor
 from roleml.hub.common.messages import Activity
 from roleml.library.recorder.progress import MOST_METRICS, Progress
+from roleml.library.recorder.transfers import describe_transfers
 from roleml.monitoring.problems import handlers_in
 
 REPORT_S = 1.0
@@ -26,7 +27,12 @@ IDLE_SHARE = 0.03
 
 
 def next_activity(
-    before: Activity, reports: Iterable[Mapping[str, Any]], passed_s: float, used_s: float
+    before: Activity,
+    reports: Iterable[Mapping[str, Any]],
+    passed_s: float,
+    used_s: float,
+    *,
+    at_site: bool = False,
 ) -> Activity:
     """Return the next activity, from the reports of the actors and the processor time used since the last."""
     by_actor = {report["actor"]: report for report in reports}
@@ -34,11 +40,13 @@ def next_activity(
         call for report in by_actor.values() for call in report["waiting_for"] if call["kind"] != "control"
     ]
     awaited = sorted({call["target"].partition("/")[0] for call in calls} - by_actor.keys())
-    before = replace(before, nbytes=_bytes_sent(by_actor.values()))
+    transfers = describe_transfers(by_actor, only_own=at_site)
+    before = replace(before, nbytes=_bytes_sent(by_actor.values()), transfers=transfers)
     oldest = max(handlers_in(by_actor), key=lambda each: each.for_s, default=None)
     if oldest is None:
         return replace(before, waits_for=awaited, handler="", for_s=0.0, usual_s=None, idle_s=0.0)
-    is_idle = not awaited and used_s < IDLE_SHARE * passed_s
+    is_sending = any(report.get("leaving") for report in by_actor.values())
+    is_idle = not (awaited or is_sending) and used_s < IDLE_SHARE * passed_s
     return replace(
         before,
         waits_for=awaited,
@@ -52,7 +60,8 @@ def next_activity(
 class Reporter:
     """The thread that reports. It ends the process if the supervisor is gone, or memory exceeds its limit."""
 
-    def __init__(self, pipe: int, memory_mb: int | None) -> None:
+    def __init__(self, pipe: int, memory_mb: int | None, *, at_site: bool = False) -> None:
+        self._at_site = at_site
         self._pipe = pipe
         self._memory_mb = memory_mb
         self._lock = threading.RLock()
@@ -102,7 +111,9 @@ class Reporter:
                 error = f"the run needs {megabytes:.0f} MB of memory, and may use {self._memory_mb} MB"
                 self.leave(1, state="failed", error=error)
             with self._lock:
-                self._activity = next_activity(self._activity, reports, now_s - at_s, abs(total_s - used_s))
+                self._activity = next_activity(
+                    self._activity, reports, now_s - at_s, abs(total_s - used_s), at_site=self._at_site
+                )
                 self._write_report()
             at_s = now_s
             used_s = total_s
@@ -115,7 +126,8 @@ class Reporter:
 
 
 def _bytes_sent(reports: Iterable[Mapping[str, Any]]) -> int:
-    return sum(each["sent"]["nbytes"] for each in reports if "sent" in each)
+    """Return the bytes that the broker has confirmed. The actors of a process share this count."""
+    return max((each.get("confirmed_bytes", 0) for each in reports), default=0)
 
 
 def _usage() -> tuple[float, float]:

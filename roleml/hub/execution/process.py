@@ -59,6 +59,7 @@ from roleml.library.floors import floors, impose, pay_with
 from roleml.library.models.sent_weights import provide_weights
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.errors import describe_outage
 from roleml.messaging.transport import wrapped_transports
 from roleml.shared import spool
 from roleml.shared.importing import guard_names
@@ -329,10 +330,10 @@ def main(folder: Path) -> NoReturn:
     """Run the job in the folder of a part, report its outcome to the supervisor, and end the process."""
     job = Job.read(folder)
     os.environ.setdefault(spool.FOLDER, str(folder.absolute()))  # writable even in a read-only container
-    reporter = Reporter(os.dup(1), job.settings.memory_mb)
+    leads = job.settings.name == HUB
+    reporter = Reporter(os.dup(1), job.settings.memory_mb, at_site=not leads)
     os.dup2(2, 1)  # roles may print
     reporter.start()
-    leads = job.settings.name == HUB
     # SIGTERM kills a server: in a clean stop, its Conductor would cancel the run.
     with StopSignals(lambda _: None, [END] if leads else [END, signal.SIGTERM]):
         censor = Censor(error_log=ErrorLog(Path(job.results, ERROR_LOG)))
@@ -349,7 +350,7 @@ def main(folder: Path) -> NoReturn:
         except Interruption as interruption:
             reporter.leave(interruption.exit_code)
         except MsgConnectionError as error:
-            logger.warning("%s", error)
+            logger.warning("%s", describe_outage(error))
             reporter.leave(NO_BROKER)
         except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
             text = describe(error)

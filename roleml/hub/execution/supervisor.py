@@ -29,6 +29,7 @@ from roleml.hub.site_rules.trust import with_trusted_digest
 from roleml.library.floors import LOADER_WORKERS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import delete_actors
+from roleml.messaging.rabbitmq.errors import describe_outage
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.runs.run import Run
 from roleml.shared.children import Child, Children, signal_name
@@ -121,6 +122,8 @@ class _Part:
     #: the bytes of the current process that are in the record, and the time of that line
     counted: int = 0
     counted_s: float = 0.0
+    #: the transfer that the owner sees
+    shown_transfer: str = ""
 
     def read_reports(self, data: bytes) -> None:
         """Take bytes from the process's pipe, and keep the last complete `Activity` in them."""
@@ -220,6 +223,7 @@ class Supervisor:
             return
         wanted = {token: each for token, each in wanted.items() if not self._is_stopped(each[0])}
         for token, part in list(self._parts.items()):
+            self._show_transfer(part, "; ".join(part.activity.transfers.values()) if part.child else "")
             has_grown = part.activity.nbytes > (1 + COUNT_SHARE) * part.counted
             if part.child is not None and has_grown and now > part.counted_s + COUNT_S:
                 self._record_bytes(part, part.activity.nbytes)
@@ -252,6 +256,7 @@ class Supervisor:
         self._children.stop(STOP_S)
         for part in self._parts.values():
             part.kill()
+            self._show_transfer(part, "")
             if part.child is not None:
                 self._record_bytes(part, part.activity.nbytes)
 
@@ -267,6 +272,11 @@ class Supervisor:
             return False
         except CommandError:  # a line of a later format may be the owner's order to stop
             return True
+
+    def _show_transfer(self, part: _Part, text: str) -> None:
+        if self._record is not None and text != part.shown_transfer:
+            part.shown_transfer = text
+            self._record.show_transfer(part.assignment.number, text)
 
     def _record_bytes(self, part: _Part, nbytes: int, error: str = "") -> None:
         """Record the bytes that the part's process has sent in all, and its error if it has failed."""
@@ -373,7 +383,7 @@ class Supervisor:
                 delete_actors(BrokerURL.parse(self._broker, self._name), roles, events)
                 shutil.rmtree(folder)
         except (OSError, ValueError, MsgConnectionError) as error:
-            logger.warning("an ended run cannot be removed yet: %s", error)
+            logger.warning("an ended run cannot be removed yet: %s", describe_outage(error))
             self._tidy_at_s = time.monotonic() + 60
 
 

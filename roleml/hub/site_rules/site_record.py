@@ -11,8 +11,10 @@ import logging
 import os
 import pprint
 import shutil
+import time
 from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -24,6 +26,7 @@ from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.budget import Ledger
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
+from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
 
@@ -38,6 +41,8 @@ _DENIALS = {
 }
 #: The state after an event, if it does not have the name of the event.
 _STATES = {"asked": "waiting", "began": "running"}
+#: The text about a transfer changes within this time, unless the site was killed.
+_TRANSFER_VALID_S = 90.0
 
 
 @dataclass(frozen=True)
@@ -132,6 +137,27 @@ class SiteRecord(Record):
     def files_of(self, run: SiteRun) -> Path:
         """Return the folder with a copy of the run's configuration, and of its signed code."""
         return self.folder / "submitted" / run.id
+
+    def show_transfer(self, number: int, text: str) -> None:
+        """Tell the owner's commands the progress of a run's transfer. An empty text ends it."""
+        file = self._transfer_file(number)
+        with suppress(OSError):  # the run does not depend on it
+            if text:
+                file.parent.mkdir(parents=True, exist_ok=True)
+                replace_text(file, text, durable=False)
+            else:
+                file.unlink(missing_ok=True)
+
+    def transfer_of(self, run: SiteRun) -> str:
+        """Return the progress of a run's current transfer, or an empty text."""
+        file = self._transfer_file(run.number)
+        with suppress(OSError):
+            if run.is_open and time.time() - file.stat().st_mtime < _TRANSFER_VALID_S:
+                return file.read_text(encoding="utf-8", errors="replace")
+        return ""
+
+    def _transfer_file(self, number: int) -> Path:
+        return self.folder / "runs" / str(number) / "transfer.txt"
 
     def error_log_of(self, run: SiteRun) -> Path:
         """Return the path of the file with a run's complete tracebacks. It only exists after an error."""

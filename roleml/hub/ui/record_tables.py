@@ -31,7 +31,7 @@ _OUTCOME = ("reason", "first error", "tracebacks", "own scores")
 
 def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     """Return labelled lines that say what a run does at the site, and its outcome."""
-    lines = []
+    lines = [("transfer", record.transfer_of(run))]
     if run.use is not None:
         work = [text for short, text in _WORK.items() if any(is_class(role, short) for role in run.use.roles)]
         if FORMAT_DESCRIBER in run.use.roles:

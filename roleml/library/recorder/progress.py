@@ -85,6 +85,8 @@ class Progress:
     simulated_s: float | None = None
     #: during a long step, a text such as `client2 training: batch 12/80, 0:41 left`
     batches: str = ""
+    #: lines such as `north: sending, 5 of 12 MB, 0.25 Mbit/s, 4 min left`
+    transfers: Sequence[str] = ()
 
     @property
     def simulated(self) -> str:
@@ -132,6 +134,7 @@ class Progress:
             clock(self.elapsed_s),
             "" if self.left_s is None or self.finished else f"{clock(self.left_s)} left",
             self.batches and f"({self.batches})",
+            *(f"({line})" for line in self.transfers),
         ]
         return "  ".join(filter(None, parts))
 
@@ -216,6 +219,7 @@ class Tracker:
         self._changed: set[str] = set()
         self._latest: dict[str, Entry] = {}
         self._passes: list[PassState] = []
+        self._transfers: Sequence[str] = ()
         #: the last completed step, and the elapsed time at which it was first seen
         self._step_seen: tuple[float, float] = (0, 0.0)
 
@@ -257,6 +261,10 @@ class Tracker:
         """Set the trainings and tests that are reading batches."""
         self._passes = [each for each in passes if each.batch]
 
+    def set_transfers(self, lines: Iterable[str]) -> None:
+        """Set the lines that describe slow transfers."""
+        self._transfers = tuple(lines)
+
     def set_actors(self, names: Iterable[str]) -> None:
         """Set the actors that work for the run. They are its members as long as there are no metrics."""
         with self._lock:
@@ -281,8 +289,11 @@ class Tracker:
             elapsed_s = time.monotonic() - self._began_s
             leading = self._roles.get(self._leading())
             members, warnings = self._members(leading), tuple(self._warnings.copy())
+            transfers = () if finished else self._transfers
             if leading is None:
-                return Progress(elapsed_s, members=members, finished=finished, warnings=warnings)
+                return Progress(
+                    elapsed_s, members=members, finished=finished, warnings=warnings, transfers=transfers
+                )
             done = min(leading.last.values())  # all actors have completed this step
             steps = [step for step in leading.last_steps() if step.metrics or step.seconds]
             return Progress(
@@ -297,6 +308,7 @@ class Tracker:
                 warnings=warnings,
                 finished=finished,
                 batches="" if finished else self._describe_passes(done, elapsed_s),
+                transfers=transfers,
             )
 
     def _describe_passes(self, done: float, elapsed_s: float) -> str:
@@ -402,7 +414,8 @@ class PlainDisplay:
     def __call__(self, progress: Progress) -> None:
         since_s, news = progress.elapsed_s - self._shown_s, progress.position != self._shown
         due = news and since_s >= max(LEAST_S, LEAST_SHARE * progress.elapsed_s)
-        if progress.batches and since_s >= max(BATCHES_S, LEAST_SHARE * progress.elapsed_s):
+        has_details = progress.batches or progress.transfers
+        if has_details and since_s >= max(BATCHES_S, LEAST_SHARE * progress.elapsed_s):
             due = True
         silent = since_s >= max(SILENCE_S, SILENCE_SHARE * progress.elapsed_s)
         if due or (news and progress.finished) or (silent and not progress.finished):

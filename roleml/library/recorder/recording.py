@@ -26,6 +26,7 @@ from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogRecorder, read_logs
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import ACTORS, SURVEY_S, Record, reports_in
+from roleml.library.recorder.transfers import describe_transfers, transfer_lines
 from roleml.library.recorder.writers import DEFAULT_FORMATS
 from roleml.messaging.account import ACCOUNT
 from roleml.messaging.envelope import Kind
@@ -275,6 +276,7 @@ class Recording:
         self._silent = set(silent)
         self._record.add_reports(found)
         self._record.tracker.update(self._record.reports)
+        self._record.tracker.set_transfers(transfer_lines(describe_transfers(found)))
         return found
 
 

@@ -33,6 +33,7 @@ _OTHER_ARGUMENTS = re.compile(
 _WANTED = "the broker requires a client certificate: add certfile and keyfile to the URL"
 _UNKNOWN_CA = "the broker does not know the authority that signed the URL's certfile"
 _HUNG_UP = {"ConnectionResetError", "BrokenPipeError", "SSLEOFError"}
+_INTERRUPTED = "this address has worked before, so the network is interrupted or the broker is down"
 _PLAIN = "this port does not use TLS: use amqp://, or the port for amqps:// (5671)"
 #: text of OpenSSL and of TLS alerts -> advice. The first match is used.
 _TLS = {
@@ -149,6 +150,15 @@ def explain(url: BrokerURL, *errors: BaseException, has_worked: bool = False) ->
     return f"cannot connect to {url}: {reasons[0]}"
 
 
+def describe_outage(error: BaseException) -> str:
+    """Return the text of an error, for a caller which knows that another connection with its URL worked."""
+    cause = error.__cause__
+    if isinstance(cause, CONNECTION_ERRORS) and not reply_code(cause) and may_pass(error):
+        *_, innermost = _causes(error)
+        return f"cannot reach the broker: {str(innermost) or type(innermost).__name__}; {_INTERRUPTED}"
+    return str(error)
+
+
 def _reason(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
     if type(error) is ValueError:  # an error in the URL, which already says what to do
         return str(error)
@@ -206,7 +216,7 @@ def _advice(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
     if "gaierror" in kinds:
         return "this host name is unknown"
     if has_worked:
-        return "this address has worked before, so the network is interrupted or the broker is down"
+        return _INTERRUPTED
     # pika passes on some of them only as text
     if url.scheme == "amqps" and (kinds & _HUNG_UP or any(name in said for name in _HUNG_UP)):
         # With TLS 1.3, the handshake succeeds before the broker checks our certificate. It may close the

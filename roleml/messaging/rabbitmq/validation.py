@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.observers import owner_of
+from roleml.messaging.progress import ACCOUNTED_S
 from roleml.messaging.rabbitmq import large_bodies, topology
 from roleml.messaging.rabbitmq.headers import PLAIN, MalformedError, envelope_of
 from roleml.shared.accounting.notes import DOWNLOADING, UPLOADING, Step
@@ -87,7 +88,7 @@ class Incoming(NamedTuple):
         Its note tells the account how many `seconds` the body took to arrive.
         """
         envelope = self.envelope
-        if envelope.note is not None and seconds:
+        if envelope.note is not None and seconds >= ACCOUNTED_S:
             if envelope.kind is Kind.RESULT:
                 step = Step(envelope.source[0], UPLOADING, seconds, envelope.channel)
             else:

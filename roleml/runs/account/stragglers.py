@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.stored import StoredAccount, actor_of
-from roleml.shared.accounting.notes import QUEUED
+from roleml.shared.accounting.notes import MEASUREMENT, MEASURING, QUEUED, WAITING, Step
 from roleml.shared.units import counted, precise_duration
 
 _MOST_CAUSES = 2
@@ -16,6 +16,10 @@ _MOST_CAUSES = 2
 _SMALLEST_SHARE = 0.001
 #: With less than this share of the time of all rounds, the slowest actor does not explain a run's length.
 _TELLING_SHARE = 0.25
+#: A shorter wait for a line or a validation is not worth a remark.
+NOTABLE_S = 1.0
+#: Stored times are rounded, so periods that follow each other may overlap by this much.
+_ROUNDING_S = 1e-5
 
 
 @dataclass
@@ -29,6 +33,11 @@ class Straggler:
     @property
     def seconds(self) -> float:
         return sum(self.by_phase.values())
+
+    @property
+    def causes(self) -> str:
+        """Its longest phases, with their mean seconds in the rounds that it has decided."""
+        return _main_causes({phase: seconds / self.rounds for phase, seconds in self.by_phase.items()})
 
 
 def decider_of(period: Period) -> str:
@@ -63,6 +72,41 @@ def stragglers_of(rounds: Sequence[Period]) -> list[Straggler]:
     return sorted(found.values(), key=lambda straggler: -straggler.seconds)
 
 
+def validations_of(account: StoredAccount) -> list[Period]:
+    """Return the measurement at the clients after each sampled round, with the steps of all its calls."""
+    blocks = [each for each in account.samples if each.kind == "work" and each.steps]
+    blocks = [each for each in blocks if each.steps[0].phase == MEASURING]
+    calls = [each for each in account.samples if each.kind == "call" and each.purpose == MEASUREMENT]
+    validations = {}
+    for period in (each for each in account.rounds if each.sampled):
+        later = (each for each in blocks if each.began >= period.ended - _ROUNDING_S)
+        block = next((each for each in later if each.source == period.source), None)
+        if block is None:
+            continue
+        within = [call for call in calls if block.began <= call.began < block.ended]
+        steps = [step for call in within if call.source == block.source for step in call.steps]
+        if steps and steps[0].channel.startswith("evaluate"):  # baselines are measurements too
+            validations[block] = block._replace(steps=tuple(_as_own_wait(each, account) for each in steps))
+    return list(validations.values())
+
+
+def _as_own_wait(step: Step, account: StoredAccount) -> Step:
+    """Count a queued test as its client's time, if that client may still be busy with a missed round."""
+    times = account.callees.get(step.actor)
+    if step.phase == QUEUED and times is not None and times.unanswered > times.calls / 4:
+        return step._replace(phase=WAITING)
+    return step
+
+
+def slow_validator(account: StoredAccount) -> Straggler | None:
+    """Return the client whose validations have cost more time than any client's part in the rounds."""
+    validator = next(iter(stragglers_of(validations_of(account))), None)
+    if validator is None or validator.seconds < NOTABLE_S * validator.rounds:
+        return None
+    deciders = stragglers_of([period for period in account.rounds if period.sampled])
+    return None if deciders and deciders[0].seconds >= validator.seconds else validator
+
+
 def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) -> str:
     """Return a text such as "client3 decided 4 of 4 rounds: 77 s uploading, 0.3 s training", or "".
 
@@ -72,17 +116,24 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
     if any(period.asynchronous for period in rounds):
         return _slowest_callee_line(account, name_of)
     stragglers = stragglers_of(rounds)
+    validator = slow_validator(account)
+    if validator is not None and not (stragglers and stragglers[0].actor == validator.actor):
+        validations = counted(len(validations_of(account)), "validation")
+        return f"{name_of(validator.actor)} held up {validator.rounds} of {validations}: {validator.causes}"
     if not stragglers:
         return ""
     slowest = stragglers[0]
-    causes = _main_causes({phase: seconds / slowest.rounds for phase, seconds in slowest.by_phase.items()})
     noun = "round"
     if len(rounds) < max(period.number for period in rounds):  # an interruption has cut a measurement short
         noun = "measured round"
-    line = f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), noun)}: {causes}"
+    line = (
+        f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), noun)}: {slowest.causes}"
+    )
     total_s = sum(period.seconds for period in rounds)
     if slowest.seconds < _TELLING_SHARE * total_s:
         line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"
+    if validator is not None:
+        line += f"; for a validation, {validator.causes}"
     callees = account.callees
     late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
     if late != slowest.actor and callees[late].unanswered > callees[late].calls / 2:

@@ -34,8 +34,9 @@ class Interpretation:
     outcome: Mapping[str, Any]
     digest: Digest
     notes: RunNotes
-    #: see `Cost.slowest`
+    #: see `Cost.slowest` and `Cost.advice`
     slowest: str
+    advice: str = ""
 
     def result(self) -> RunResult:
         # `run.json` leaves the tables of a long result out, and a stopped run has no outcome
@@ -174,6 +175,7 @@ class Interpretation:
             learning_seconds=self.digest.total_seconds,
             is_resumed=bool(self.run.resumed),
             slowest=self.slowest,
+            advice=self.advice,
         )
 
     def _privacy(self, scores: Scores) -> Privacy | None:

@@ -17,12 +17,14 @@ from roleml.library.recorder.accounts import PERIODS, TOTALS
 from roleml.library.recorder.entries import RECORD, Entry, RecordReader
 from roleml.library.recorder.logs import LOGS, LogLine, LogReader
 from roleml.library.recorder.record import ACTORS, gaps_of
+from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.account.stragglers import slowest_line
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, OUTCOME, RUN
 from roleml.runs.natural_order import in_order, natural
 from roleml.runs.notes import RunNotes
+from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import Curve
 from roleml.runs.reading.digest import Digest, Digester, Share, Span
 from roleml.runs.reading.interpretation import Interpretation
@@ -124,13 +126,14 @@ class Run:
     @cached_property
     def result(self) -> RunResult:
         """The chosen round, the scores, the contributions, the cost and the caveats."""
-        slowest = ""
+        description = self.description or RunMetadata(self.folder, "")
+        slowest = advice = ""
         if self.account_error:
             slowest = f"unknown: {self.account_error}"
         elif self.outcome:
             slowest = slowest_line(self.account, self.notes.name_of)
-        description = self.description or RunMetadata(self.folder, "")
-        return Interpretation(description, self.outcome, self.digest, self.notes, slowest).result()
+            advice = speed_advice(self.account, description.details.get(OPTIONS) or {}, self.notes.name_of)
+        return Interpretation(description, self.outcome, self.digest, self.notes, slowest, advice).result()
 
     @property
     def caveats(self) -> Sequence[Caveat]:

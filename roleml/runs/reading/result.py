@@ -27,6 +27,8 @@ class Cost:
     is_resumed: bool
     #: a sentence on the client that has decided the length of the rounds, or ""
     slowest: str
+    #: a sentence on the line or the validation that the run has mostly waited for, with remedies, or ""
+    advice: str = ""
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,7 @@ COMPUTING = "computing"
 #: the wait for a free processor, or for the caller's earlier requests
 QUEUED = "queued"
 OFFLINE = "offline"
-#: the whole call of a callee that does not tell its times, such as a site
+#: the call of a callee that does not tell its times, such as a site, except for slow transfers
 ANSWERING = "answering"
 #: the whole call of a callee that has missed a deadline
 UNANSWERED = "without an answer"
@@ -78,7 +78,7 @@ class Note(NamedTuple):
     queued_s: float = 0.0
     handled_s: float | None = None
     has_trained: bool = False
-    #: the way of this message through simulated devices
+    #: the way of this message through simulated devices, or the time that its chunks took to arrive
     transfer: Steps = ()
     #: in a reply: the `transfer` of its request
     request_transfer: Steps = ()
@@ -91,7 +91,7 @@ def note_to_text(note: Note) -> str:
     text = f"{note.purpose}/{note.meter}/{note.sampled:d}/{note.nbytes}"
     if note.handled_s is not None:
         handled_us = int(note.handled_s * 1e6)
-    elif note.caused_bytes or note.transfer:
+    elif note.caused_bytes or note.transfer or note.request_transfer:
         handled_us = -1
     else:
         return text

@@ -97,8 +97,13 @@ class Call:
         seconds = self.ended_s - self.began_s
         if reply is None or reply.handled_s is None:
             phase = UNANSWERED if reply is None else ANSWERING
-            rest = Step(callee, phase, max(seconds - self.offline_s, 0.0), channel)
-            return (rest, Step(callee, OFFLINE, self.offline_s, channel))
+            download = reply.request_transfer if reply else ()
+            upload = reply.transfer if reply else ()
+            online_s = max(seconds - self.offline_s, 0.0)
+            transfers_s = sum(step.seconds for step in (*download, *upload))
+            rest = Step(callee, phase, max(online_s - transfers_s, 0.0), channel)
+            online = last_seconds((*download, rest, *upload), online_s)
+            return (*online, Step(callee, OFFLINE, self.offline_s, channel))
         handler: Steps = (
             Step(callee, TRAINING if reply.has_trained else COMPUTING, reply.handled_s, channel),
         )
