@@ -131,6 +131,8 @@ class Server(ExitStack):
         for role in (role for actor in actors.values() for role in actor.roles.values()):
             if not assignment.waits and isinstance(role, _WAITING) and role.wait_for_lost is None:
                 role.wait_for_lost = False
+                pool = role._clients if isinstance(role, BaseCoordinator) else role.pool
+                pool.expect_returns()  # of the remaining sites
             if isinstance(role, TableServer):
                 role.rely_on_devices(study.fleet.at_least or len(study.actors), waits=assignment.waits)
 

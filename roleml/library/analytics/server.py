@@ -101,6 +101,8 @@ class TableServer(Role):
     def rely_on_devices(self, at_least: int, *, waits: bool) -> None:
         """Never go on with fewer clients than `at_least`. With `waits`, wait for each one that is offline."""
         self.__least, self.__waits_for_all = at_least, waits
+        if self.deadline_s is None:
+            self.clients.expect_returns()
 
     @MemberHandler(CLIENT)
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
@@ -164,6 +166,9 @@ class TableServer(Role):
         self, sums: SecureSums, receipts: Mapping[RoleInstanceID, Any], like: Mapping[str, Any] | None = None
     ) -> dict[str, Array]:
         """Return the secure sum of the arrays that all members hold. Call this within `completely`."""
+        if self.__waits_for_all:
+            sums.waits = True
+            sums.deadline_s = self.deadline_s
         try:
             total = sums.add_up(receipts, like=like)
         except TooFewClientsError as error:

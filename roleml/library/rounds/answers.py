@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import queue
 import time
 from collections.abc import Collection, Iterator, Mapping
@@ -26,7 +27,8 @@ from roleml.shared.waiting import poll_s, take_within
 #: the pause before an unreachable client is called again
 ASK_AGAIN_S = 1.0
 #: A client that holds the GIL misses its heartbeats, and is lost like a dead one. This takes longer
-#: than the first time. A client that is lost so late in its task has the second time to return.
+#: than the first time. A client that is lost so late in its task has the second time to return. So has
+#: any client of a pool that expects returns.
 MAYBE_BUSY_S = 10.0
 RETURN_S = 60.0
 
@@ -107,6 +109,8 @@ class Answers:
         self._arrived: queue.SimpleQueue[tuple[RoleInstanceID, _News, float]]
         self._arrived = queue.SimpleQueue()
         self._follows_cancellation = False
+        self.awaits_returns = True
+        """If False, `ClientPool.expect_returns` does not hold for these calls."""
 
     def __enter__(self) -> Answers:
         return self
@@ -230,6 +234,10 @@ class Answers:
         """Return the clients that are known to be offline, so that they need not be polled."""
         return set()
 
+    def _expected_back_s(self, client: RoleInstanceID) -> float:
+        """Return the monotonic time until which a lost client is expected to return."""
+        return -math.inf
+
     def _unpack_batch(self, call: BatchCall, at_s: float) -> None:
         """Queue the ended tasks of a batch call, and call its moved clients again."""
         for client, task in call.read():
@@ -246,6 +254,8 @@ class Answers:
                 self._return_by_s.pop(client, None)
                 if client in self._lost:
                     self.ask({client: self._lost.pop(client)})
+            elif change == "lost" and (by_s := self._expected_back_s(client)) > at_s:
+                self._return_by_s[client] = by_s
             elif change == "lost" and at_s - call.since_s >= MAYBE_BUSY_S:
                 self._return_by_s[client] = at_s + RETURN_S
                 self._role.logger.info("%s is offline or busy; waiting up to %.0f s for it", client, RETURN_S)

@@ -62,7 +62,7 @@ class Baselines:
         model; and the `mean` of these metrics over the samples of the clients that have tested all models.
         If the user has said which values of the metric are better, that is its `mode`.
         """
-        clients = self._pool.online()
+        clients = self._pool.expected()
         alone = [RoleInstanceID(each.actor_name, ALONE) for each in clients]
         metric = goal.metric and plain_name(goal.metric)
         test = {"part": "test", "scores": self._scores}

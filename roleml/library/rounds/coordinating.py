@@ -475,6 +475,8 @@ class BaseCoordinator(Role):
             self.logger.info("continuing with round %d", progress.rounds_done + 1)
         self._round_runner.run_id = progress.run
         self._round_runner.waits = self._waits
+        if self._waits:
+            self._clients.expect_returns()
         self._before_rounds()
         self.metrics.log(progress.rounds_done, steps=rounds, participants=[])
         self.__renew_stored_scores(progress)

@@ -296,7 +296,7 @@ class Evaluation(Measuring):
         sums = self._aggregation.sums
         logger = self._role.logger
         message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
-        messages = {client: message for client in pool.online() if client not in without}
+        messages = {client: message for client in pool.expected() if client not in without}
         if own is not None:
             messages = {
                 each: Message(message.args, {"update": own[each]}) for each in messages if each in own

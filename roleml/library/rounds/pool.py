@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property
@@ -12,11 +14,11 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
-from roleml.library.rounds.answers import Answer, Answers
+from roleml.library.rounds.answers import RETURN_S, Answer, Answers
 from roleml.library.rounds.backend import Messages
 from roleml.library.rounds.pings import Pings
 from roleml.library.rounds.presence import CLIENT, Clients
-from roleml.library.rounds.sent_models import KeptModels, SentModels
+from roleml.library.rounds.sent_models import KeptModels, SentModels, broker_mailbox
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 
@@ -46,22 +48,44 @@ class ClientPool(Clients):
         self._kept_models = KeptModels()
         self._pings = Pings(role)
         self._is_pinging = False
+        self._expects_returns = False
+        #: for each client that was called while online: infinity, or `RETURN_S` after its loss
+        self._back_by_s: dict[RoleInstanceID, float] = {}
+
+    def expect_returns(self) -> None:
+        """Give each lost client a minute to return, even in calls that do not wait for offline clients.
+
+        A real broker keeps the client's task meanwhile, so a reset of its line costs no answer. Without a
+        broker, this has no effect.
+        """
+        self._expects_returns = broker_mailbox(self._role) is not None
+
+    def is_expected(self, client: RoleInstanceID) -> bool:
+        """Return True if a client is online, or may still return: see `expect_returns`."""
+        return not self.is_away(client) or self._back_by_s.get(client, -math.inf) > time.monotonic()
+
+    def expected(self) -> list[RoleInstanceID]:
+        """Return the `online` clients and those that may still return, in the order of their names."""
+        online = self.online()
+        returning = [client for client in list(self._back_by_s) if self.is_expected(client)]
+        return sorted(self.all().intersection(returning).union(online)) if returning else online
 
     @contextmanager
     def pinging(self) -> Iterator[None]:
         """Within a block, let calls without a time limit give up the clients that do not reply to a ping.
 
         This ends the wait for a client whose outage is hidden from presence. A busy client is waited for.
+        A pool that expects returns relies on presence instead, since a ping may queue behind a slow download.
         """
-        self._is_pinging = True
+        self._is_pinging = not self._expects_returns
         try:
             yield
         finally:
             self._is_pinging = False
 
     def reachable(self) -> list[RoleInstanceID]:
-        """Return the `online` clients, without those that `pinging` has given up and that stay silent."""
-        return self._pings.reachable(self.online())
+        """Return the `expected` clients, without those that `pinging` has given up and that stay silent."""
+        return self._pings.reachable(self.expected())
 
     def add_listener(self, listener: Callable[[RoleInstanceID], object]) -> None:
         """Call a function with each client whose presence has changed. It runs in the member handler."""
@@ -73,8 +97,12 @@ class ClientPool(Clients):
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Report that a client has joined, is lost, is back or has left, so that no call waits in vain."""
-        super().record(client, change)
         with self._open_lock:
+            super().record(client, change)
+            if change == "left":
+                self._back_by_s.pop(client, None)
+            elif client in self._back_by_s:
+                self._back_by_s[client] = time.monotonic() + RETURN_S if change == "lost" else math.inf
             waiting = list(self._open)
         for answers in waiting:
             answers.record(client, change)
@@ -162,9 +190,16 @@ class _PoolAnswers(Answers):
         self._other_roles |= {client[1] for client in messages if client not in members}
         if self._pool._adapt is not None:
             messages = self._pool._adapt(messages)
+        if self._pool._expects_returns:
+            with self._pool._open_lock:
+                online = members.intersection(messages) - self._pool.away()
+                self._pool._back_by_s |= dict.fromkeys(online, math.inf)
         super().ask(messages)
         for client in filter(self._pool.is_away, messages):  # offline since it was selected
-            self.lose(client)
+            if self._expected_back_s(client) > time.monotonic():
+                self.record(client, "lost")
+            else:
+                self.lose(client)
         if self._other_roles:
             offline_actors = {client.actor_name for client in self._pool.away() & members}
             for client in messages:
@@ -185,3 +220,8 @@ class _PoolAnswers(Answers):
 
     def _known_away(self) -> set[RoleInstanceID]:
         return self._pool.away()
+
+    def _expected_back_s(self, client: RoleInstanceID) -> float:
+        if not self.awaits_returns:
+            return -math.inf
+        return self._pool._back_by_s.get(client, -math.inf)

@@ -120,6 +120,8 @@ class RoundRunner:
             stretch: a factor for the deadline.
         """
         self.waits = waits
+        if waits:
+            self._pool.expect_returns()
         if isinstance(keys, str):
             self._keys = itertools.repeat(keys)
         else:
@@ -132,6 +134,7 @@ class RoundRunner:
             self.deadline = RoundDeadline(self.participation.deadline_s * stretch)
         if self.aggregation.sums is not None:
             self.aggregation.sums.deadline_s = self.deadline.seconds
+            self.aggregation.sums.waits = waits
 
     def next_key(self) -> str:
         """Return the key for the round's next tasks, or "" if their answers must not be replayed."""
@@ -171,6 +174,8 @@ class RoundRunner:
     def new_quorum(self, total: PartialSum | GroupedSums, late_weight: float = 0.0) -> Quorum:
         """Open the calls for a sum. Late answers to the previous sum count in it with `late_weight`."""
         self._mark_quorum_applied(total.round.cohort.wanted, total.round.enough)
+        if self.aggregation.sums is not None:
+            self.aggregation.sums.waits = self.waits and total.round.enough >= total.round.cohort.wanted
         late = LateAnswers(self.calls, late_weight, self.deadline)
         self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
         return Quorum(total, self._pool, self.calls, late, self.deadline)

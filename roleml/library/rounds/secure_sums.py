@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 from roleml.core.actor.meter import Reading, counting
+from roleml.core.actor.reports import transfers_in
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
@@ -16,6 +18,7 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.sent_models import broker_mailbox
 from roleml.library.secure.messages import (
     KEY_BYTES,
     Alarm,
@@ -27,11 +30,14 @@ from roleml.library.secure.messages import (
     require_cryptography,
 )
 from roleml.library.secure.vector import BITS, Arrays, fields_of
+from roleml.messaging.mailbox import Mailbox
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.deadline import Deadline
 
 #: the task of `Summand`
 CHANNEL = "secure-sum"
+#: how often within `timeout_s` a phase looks for transfers that advance
+_LOOKS_PER_TIMEOUT = 20
 UNSIGNED = (
     "secure-sum has no signing keys: a server or a broker's administrator who forges messages can read "
     "single clients; see 'roleml broker provision --keys'"
@@ -59,6 +65,9 @@ class Total:
 class SecureSums:
     """The sums of a server, one at a time. Its clients are `Summand` roles."""
 
+    waits = False
+    """If True, a phase also waits for clients that are offline, until `timeout_s` or the deadline."""
+
     def __init__(
         self,
         role: Role,
@@ -70,7 +79,8 @@ class SecureSums:
         """
         Args:
             threshold: the least number of clients in a sum. It also needs two thirds of those that begin.
-            timeout_s: a phase continues without the missing clients if no answer has arrived for this long.
+            timeout_s: a phase continues without the missing clients if nothing has arrived from them for
+                this long. A transfer that advances may take any time.
             pool: the role's clients. Without it, the role reports their changes to `record`.
         """
         self._role = role
@@ -81,8 +91,10 @@ class SecureSums:
         """The deadline of the rounds, if any. It also ends each phase, whose stragglers count as lost."""
 
     def offline_among(self, clients: Collection[RoleInstanceID]) -> list[RoleInstanceID]:
-        """Return those of the clients that are known to be offline."""
-        return [client for client in clients if self._pool.is_away(client)]
+        """Return those of the clients that are known to be offline, and that a sum would not wait for."""
+        if self.waits:
+            return []
+        return [client for client in clients if not self._pool.is_expected(client)]
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change that was reported to a member handler, so that no sum waits for a lost client."""
@@ -181,10 +193,13 @@ class SecureSums:
         take: Callable[[str, Any], None],
         total: Total,
     ) -> None:
-        """Call a task of the clients, and give each answer to `take`. `total` gets the dropouts."""
-        with self._pool.calls(channel) as answers:
+        """Call a task of the clients, and give each answer to `take`. `total` gets the dropouts.
+
+        Their tasks are cancelled, so that no answer is taken after the sum has gone on without it.
+        """
+        with self._pool.calls(channel, waits=self.waits) as answers:
             answers.ask(messages)
-            for answer in self._answers_in_time(answers):
+            for answer in self._answers_in_time(answers, may_download=channel != CHANNEL):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
                 try:
@@ -195,17 +210,24 @@ class SecureSums:
                 except (ValueError, RoleInteractionError) as error:
                     total.failed[answer.client] = str(error)
                 del answer  # with its masked values, before the next one is decoded
-            if self.deadline_s is not None:
-                total.lost.update(answers.missing)
-                return
             for client in answers.missing:
-                total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
+                if self.deadline_s is not None or self._pool.is_away(client):
+                    total.lost.add(client)
+                else:
+                    total.failed[client] = f"it has not answered within {self.timeout_s:g} s ('timeout_s')"
 
-    def _answers_in_time(self, answers: Answers) -> Iterator[Answer]:
-        """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`."""
+    def _answers_in_time(self, answers: Answers, *, may_download: bool) -> Iterator[Answer]:
+        """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`.
+
+        With `may_download`, the requests may be large, so that their transfers also break the silence.
+        """
+        mailbox = broker_mailbox(self._role)
         phase = Deadline()
         while True:
             wait = Deadline(self.timeout_s)
+            if mailbox is not None and self.timeout_s is not None:
+                idle_s = partial(self._seconds_without_bytes, mailbox, answers, may_download)
+                wait = _Silence(self.timeout_s, idle_s)
             if self.deadline_s is not None:
                 wait.shorten(self.deadline_s - phase.waited_s)
             answer = next(answers.until(wait), None)
@@ -213,6 +235,39 @@ class SecureSums:
                 return
             yield answer
             del answer
+
+    def _seconds_without_bytes(self, mailbox: Mailbox, answers: Answers, may_download: bool) -> float:
+        """Return the time since a transfer of a pending client has advanced, or infinity if there is none."""
+        actors = {client.actor_name for client in answers.pending}
+        transfers = [each for each in mailbox.transport.stats().arriving if each.source in actors]
+        if may_download:  # without waiting: the next look finds the reports
+            for report in self._role.base.reports_of(actors, 0).values():
+                if isinstance(report, dict):
+                    transfers += transfers_in(report, "arriving")
+        return min((each.idle_s for each in transfers), default=math.inf)
+
+
+class _Silence(Deadline):
+    """A wait that ends after `limit_s` without progress. `idle_s` returns the time since the last one."""
+
+    def __init__(self, limit_s: float, idle_s: Callable[[], float]) -> None:
+        super().__init__()
+        self._limit_s = limit_s
+        self._idle_s = idle_s
+        #: the value of `waited_s` at the last progress
+        self._progress_s = 0.0
+
+    @property
+    def exhausted(self) -> bool:
+        self._progress_s = max(self._progress_s, self.waited_s - self._idle_s())
+        return super().exhausted or self.waited_s - self._progress_s >= self._limit_s
+
+    @property
+    def timeout_s(self) -> float | None:
+        return self._limit_s
+
+    def next_wait_s(self) -> float:
+        return min(super().next_wait_s(), self._limit_s / _LOOKS_PER_TIMEOUT)
 
 
 def checked_receipt(answer: Any, wanted: Collection[Field] = ()) -> Receipt:

@@ -91,10 +91,8 @@ class SentModels:
     @staticmethod
     def of(role: Role, channel: str, kept: KeptModels) -> SentModels | None:
         """Return a new record for a role that calls over a real broker, and None for any other role."""
-        mailbox = getattr(role.base, "_mailbox", None)
-        if isinstance(mailbox, Mailbox) and mailbox.transport.keeps_tasks:
-            return SentModels(role, channel, mailbox, kept)
-        return None
+        mailbox = broker_mailbox(role)
+        return None if mailbox is None else SentModels(role, channel, mailbox, kept)
 
     def shorten(self, messages: Messages) -> Messages:
         """Return the messages to send: a probe for clients that are behind, and no model that they have."""
@@ -191,6 +189,14 @@ class SentModels:
         elif _is_large(message):
             self._kept.behind.add(client)
             self._kept.digests.pop(str(client), None)
+
+
+def broker_mailbox(role: Role) -> Mailbox | None:
+    """Return the mailbox of a role's actor if it uses a real broker, and otherwise None."""
+    mailbox = getattr(role.base, "_mailbox", None)
+    if isinstance(mailbox, Mailbox) and mailbox.transport.keeps_tasks:
+        return mailbox
+    return None
 
 
 def _is_large(message: Message) -> bool:

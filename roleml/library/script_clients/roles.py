@@ -104,7 +104,7 @@ class ScriptCoordinator(FLCoordinator):
         result = super()._run(rounds, clients)
         message = Message({}, {"update": self._merging.sent(model.get_params())})
         with self._clients.pinging():  # no deadline, since the rest of a script may take any time
-            for answer in self._clients.ask("finish", dict.fromkeys(self._clients.online(), message)):
+            for answer in self._clients.ask("finish", dict.fromkeys(self._clients.expected(), message)):
                 if answer.error is not None and not answer.lost:
                     self.logger.warning("after the last round, %s", answer.error)
         return {**self._reported, **(result or {})}
