@@ -38,6 +38,9 @@ from roleml.shared.deadline import Deadline
 CHANNEL = "secure-sum"
 #: how often within `timeout_s` a phase looks for transfers that advance
 _LOOKS_PER_TIMEOUT = 20
+#: A request of this size takes 8 s at 256 kbit/s. A client whose line is free reports within this time.
+_LARGE_REQUEST_BYTES = 256 << 10
+_REPORT_S = 2.0
 UNSIGNED = (
     "secure-sum has no signing keys: a server or a broker's administrator who forges messages can read "
     "single clients; see 'roleml broker provision --keys'"
@@ -110,8 +113,11 @@ class SecureSums:
         """Call a task that makes each client hold some arrays, and return their secure sum: see `add_up`."""
         total = Total()
         answers: dict[str, Any] = {}
+        is_large = payload_bytes([message.args, message.payloads]) >= _LARGE_REQUEST_BYTES
         with counting(self._role) as cost:
-            self._exchange(channel, dict.fromkeys(clients, message), answers.__setitem__, total)
+            self._exchange(
+                channel, dict.fromkeys(clients, message), answers.__setitem__, total, may_download=is_large
+            )
         total.nbytes = cost.nbytes
         total.received_nbytes = cost.update_bytes
         return self._sum_valid_receipts(answers, like, total)
@@ -192,6 +198,8 @@ class SecureSums:
         messages: Mapping[RoleInstanceID, Message],
         take: Callable[[str, Any], None],
         total: Total,
+        *,
+        may_download: bool = False,
     ) -> None:
         """Call a task of the clients, and give each answer to `take`. `total` gets the dropouts.
 
@@ -199,7 +207,7 @@ class SecureSums:
         """
         with self._pool.calls(channel, waits=self.waits) as answers:
             answers.ask(messages)
-            for answer in self._answers_in_time(answers, may_download=channel != CHANNEL):
+            for answer in self._answers_in_time(answers, may_download=may_download):
                 if isinstance(answer.value, Alarm):
                     raise ForgeryError(f"{answer.value.text} (noticed by {answer.client})")
                 try:
@@ -219,7 +227,7 @@ class SecureSums:
     def _answers_in_time(self, answers: Answers, *, may_download: bool) -> Iterator[Answer]:
         """Yield the answers of a phase, until the round's deadline or a silence of `timeout_s`.
 
-        With `may_download`, the requests may be large, so that their transfers also break the silence.
+        With `may_download`, the requests are large, so that their transfers also break the silence.
         """
         mailbox = broker_mailbox(self._role)
         phase = Deadline()
@@ -240,8 +248,10 @@ class SecureSums:
         """Return the time since a transfer of a pending client has advanced, or infinity if there is none."""
         actors = {client.actor_name for client in answers.pending}
         transfers = [each for each in mailbox.transport.stats().arriving if each.source in actors]
-        if may_download:  # without waiting: the next look finds the reports
-            for report in self._role.base.reports_of(actors, 0).values():
+        if may_download:
+            for report in self._role.base.reports_of(actors, _REPORT_S).values():
+                if report is None:  # the actor is connected, and the question is behind its download
+                    return 0.0
                 if isinstance(report, dict):
                     transfers += transfers_in(report, "arriving")
         return min((each.idle_s for each in transfers), default=math.inf)
@@ -259,8 +269,11 @@ class _Silence(Deadline):
 
     @property
     def exhausted(self) -> bool:
-        self._progress_s = max(self._progress_s, self.waited_s - self._idle_s())
-        return super().exhausted or self.waited_s - self._progress_s >= self._limit_s
+        if super().exhausted:
+            return True
+        idle_s = self._idle_s()
+        self._progress_s = max(self._progress_s, self.waited_s - idle_s)
+        return self.waited_s - self._progress_s >= self._limit_s
 
     @property
     def timeout_s(self) -> float | None:

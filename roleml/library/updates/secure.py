@@ -55,7 +55,7 @@ class SecureSum(Step):
             limit: the largest change of a parameter, times the client's weight (its number of samples). A
                 client with more is left out, with a warning. A smaller limit gives a finer `unit`. The
                 default is 2**12 for 32 bits, 2**20 for 48, and 2**28 for 64.
-            timeout_s: the sum continues without the missing clients if no answer has arrived for this long.
+            timeout_s: the sum continues without the missing clients if they send nothing for this long.
         """
         require_cryptography()
         if type(threshold) is not int or threshold < 2:

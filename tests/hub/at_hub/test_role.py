@@ -22,6 +22,7 @@ from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.store import Folder, Store
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.downloads import RunCopy
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.common.messages import HUB, HUB_ROLE, Activity, CheckIn, Orders, from_mapping
 from roleml.hub.common.status_text import device_table
@@ -29,6 +30,7 @@ from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.notes import RunNotes
 from roleml.shared.usage import CommandError
 from tests.actors import DEADLINE_S, Actors, Probe, wait_until
 
@@ -377,3 +379,22 @@ def test_the_hub_names_a_site_that_cannot_withhold_identifiers(
     for details in (False, True):
         assert "rule for identifiers" in device_table(sites, details=details)[-1]
     assert "the site north: its old RoleML" in caplog.text
+
+
+def test_the_result_names_a_site_that_is_off_unless_it_works_only_for_others(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("roleml.hub.at_hub.schedule.RETURN_S", 0)
+    for name, users in (("west", None), ("private", ["bob"])):
+        place.check_in(place.start(name, {"r": Probe()}).roles["r"], works_for=users)
+    place.alice.submit(Submission.of(Study("study", CONFIG, [])))
+    place.restart()  # both are offline for the new process
+    place.accept(place.north)
+    wait_until(lambda: place.alice.view(1).state == "running")
+    (place.folder / "runs" / "1").mkdir(parents=True)
+    (place.folder / "runs" / "1" / "run.json").write_text("{}")
+    view = place.alice.view(1)
+    RunCopy(place.alice, 1, place.folder / "copy").update(view)
+    notes = RunNotes.read(place.folder / "copy")
+    expected = ["the run began without west (offline), so its result lacks those data"]
+    assert (list(map(str, notes.caveats)), view.warnings, list(notes.lines)) == (expected, expected, [])

@@ -13,6 +13,7 @@ from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.common.messages import HUB, Activity, CheckIn, SiteDescription, from_mapping
 from roleml.hub.common.status_text import explain_state
 from roleml.hub.execution.activity import next_activity
+from roleml.library.caveats import read_caveats
 from roleml.library.conductor.fleet import FleetOptions
 
 
@@ -398,3 +399,50 @@ def test_only_the_users_of_a_site_read_its_description(fleet: Fleet) -> None:
     fleet.after()
     for user, names in (("alice", ["lab1", "lab2"]), ("bob", ["lab1"])):
         assert [each.name for each in device_views(fleet, [], 0, user) if each.site] == names
+
+
+def test_a_run_waits_for_a_connected_site_that_downloads_it_however_long(fleet: Fleet) -> None:
+    fleet.after()
+    told = fleet.told.pop("lab1")
+    ticket = fleet.add()
+    fleet.record_download("lab1", 1, 0, 10**8, 10**8)
+    assert fleet.after(10 * SILENT_S) == ["queued"]
+    fleet.lose("lab1", fleet.now)
+    fleet.record_reconnection("lab1", fleet.now)
+    assert fleet.after(10 * SILENT_S) == ["queued"]
+    fleet.told["lab1"] = told
+    assert (fleet.after(), len(ticket.hosts)) == (["running"], 3)
+
+
+def absences(fleet: Fleet, ticket: Ticket) -> list[str]:
+    return [str(each).partition(", so")[0] for each in read_caveats(run_view(fleet, ticket, 0).caveats)]
+
+
+@pytest.mark.parametrize("reason", ["offline", "paused", "refused the run"])
+@pytest.mark.parametrize("moment", ["began", "ended"])
+def test_a_run_without_a_fitting_site_has_a_caveat(fleet: Fleet, reason: str, moment: str) -> None:
+    fleet.after()
+    ticket = fleet.add()
+    if moment == "ended":
+        fleet.after()
+    if reason == "offline":
+        fleet.leave("lab1")
+    elif reason == "paused":
+        fleet.tell("lab1", paused="at night")
+    else:
+        fleet.tell("lab1", verdicts={ticket.token: "no"})
+    fleet.after(RETURN_S)
+    fleet.end(ticket, "finished", "", fleet.now)
+    assert absences(fleet, ticket) == [f"the run {moment} without lab1 ({reason})"]
+
+
+def test_no_caveat_names_a_site_that_is_not_needed_does_not_fit_or_works_for_others(fleet: Fleet) -> None:
+    fleet.invited = ["lab1", "lab11", "lab3"]
+    fleet.tell("lab10", works_for=["bob"])
+    fleet.after()
+    fleet.leave("lab10")
+    fleet.leave("lab2")
+    of_all, of_one = fleet.add(devices="lab1.*", share=True), fleet.add(1, share=True)
+    assert fleet.after(RETURN_S) == ["running", "running"]
+    assert absences(fleet, of_all) == ["the run began without lab11 (invited, but never joined)"]
+    assert absences(fleet, of_one) == []

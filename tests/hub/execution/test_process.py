@@ -72,9 +72,9 @@ class Machine:
         actor.report = lambda: {"running": {"idle": {}, "r": {"run": 1}} if name == "server" else {}}
         return actor
 
-    def run(self, name: str, *, waits: bool = True, hosts: Any = None) -> tuple[Any, ...]:
+    def run(self, name: str, *, waits: bool = True, hosts: Any = None, **fields: Any) -> tuple[Any, ...]:
         """Run the process of a machine, and return the arguments with which it has left."""
-        run = Assignment(3, "alice", "t", hosts or {"c1": "north", "c2": "south"}, waits)
+        run = Assignment(3, "alice", "t", hosts or {"c1": "north", "c2": "south"}, waits, **fields)
         (self.folder / JOB).write_text(
             json.dumps(asdict(Job(run, DeviceSettings(name=name), str(self.results))))
         )
@@ -95,7 +95,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     stand_ins = {
         "os": Mock(environ=Mock(pop={BROKER: "embedded://"}.get)),
         "time": SimpleNamespace(monotonic=lambda: machine.now, sleep=machine.sleep),
-        "Reporter": lambda *_: parts.reporter,
+        "Reporter": lambda *_, **__: parts.reporter,
         "_Builder": lambda: machine,
         **{name: getattr(parts, name) for name in ("guard_names", "add_journal")},
     }
@@ -192,7 +192,7 @@ def test_only_an_error_of_the_run_is_reported_as_its_failure(machine: Machine, e
 
 def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machine: Machine) -> None:
     machine.up_s = {"c2": 60}
-    assert machine.run("hub") == call(0, state="finished")
+    assert machine.run("hub", submission_bytes=7) == call(0, state="finished")
     assert 60 <= machine.now <= 65
     assert machine.history("follow", "catch_up", "conduct", "finish", "server.start", "server.stop") == [
         *("server.start", "recording.follow", "recording.catch_up", "conduct"),
@@ -201,7 +201,7 @@ def test_the_server_waits_for_all_devices_and_writes_the_folder_of_the_run(machi
     run, outcome = Run.read(machine.results), json.loads((machine.results / "outcome.json").read_text())
     assert (run.state, run.result, run.command) == ("complete", {"loss": 0.5}, "roleml submit study.yaml")
     assert run.details["hub"] == {"number": 3, "owner": "alice", "devices": {"c1": "north", "c2": "south"}}
-    assert [outcome[key] for key in ("actors", "messages_sent", "bytes_sent", "warnings")] == [4, 4, 20, []]
+    assert [outcome[key] for key in ("actors", "messages_sent", "bytes_sent", "warnings")] == [4, 4, 27, []]
     assert (machine.parts.conduct.call_args.args[2], machine.coordinator.wait_for_lost) == (3, None)
     assert (machine.results / "config.yaml").exists()
     model = machine.configs["server"]["roles"]["r"]["impl"]["model"]
@@ -233,11 +233,14 @@ def test_a_server_that_cannot_write_its_model_has_failed(
     assert (Run.read(machine.results).state, (machine.results / "outcome.json").exists()) == ("failed", False)
 
 
-def test_a_server_that_goes_on_without_devices_says_so(machine: Machine) -> None:
+@pytest.mark.parametrize(("given_up", "wait_s"), [([], process.START_S), (["north"], 0)])
+def test_a_server_that_goes_on_without_devices_says_so(
+    machine: Machine, given_up: Any, wait_s: float
+) -> None:
     machine.up_s = {"c1": 999}
     machine.parts.recording.actor.reports_of = lambda _: {"c1": None}
-    machine.run("hub", waits=False, hosts={"c1": "north"})
-    assert (10 <= machine.now < 15, machine.coordinator.wait_for_lost) == (True, False)
+    machine.run("hub", waits=False, hosts={"c1": "north"}, given_up=given_up)
+    assert (0 <= machine.now - wait_s < 5, machine.coordinator.wait_for_lost) == (True, False)
     assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
         "some rounds went on without sites that had failed or were away",
         "there was no site for c2",
