@@ -29,9 +29,7 @@ from roleml.hub.site_rules.keyring import Keyring
 from roleml.hub.site_rules.settings import DeviceSettings, Settings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq.admin import sync_connection
-from roleml.messaging.rabbitmq.errors import may_pass
-from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.messaging.rabbitmq.errors import may_pass, queues_refused
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
@@ -125,8 +123,8 @@ def machine_login(settings: Settings, broker: str | None, name: str | None) -> t
     return login(url, name, password=settings.password, authority=settings.authority, proxy=settings.proxy)
 
 
-def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:
-    """Return when the broker accepts the login. Raises MsgConnectionError if it refuses, or is too late."""
+def _wait_for_broker(connect: Callable[[], BaseActor], timeout_s: float | None = None) -> BaseActor:
+    """Repeat `connect` until the broker is there. Raises MsgConnectionError if it refuses, or is too late."""
     said = ""
     pause_s = FIRST_PAUSE_S
     end_s = math.inf
@@ -134,15 +132,13 @@ def _wait_for_broker(url: BrokerURL, timeout_s: float | None = None) -> None:
         end_s = time.monotonic() + timeout_s
     while True:
         try:
-            sync_connection.connect(url, "login").close()
+            return connect()
         except MsgConnectionError as error:
-            if not may_pass(error) or time.monotonic() >= end_s:
+            if queues_refused(error) or not may_pass(error) or time.monotonic() >= end_s:
                 raise
             if str(error) != said:
                 said = str(error)
                 logger.warning("waiting for the broker: %s", said)
-        else:
-            return
         pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
         time.sleep(pause_s)
 
@@ -183,7 +179,6 @@ def stand_by(
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""
-        _wait_for_broker(BrokerURL.parse(url, name), settings().wait_for_broker_s)
         context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
         return BaseActor(context, broker=url, log_remote=False)
 
@@ -199,4 +194,4 @@ def stand_by(
         finally:
             parts.close()
 
-    return run_gracefully(connect, serve) or FAILED
+    return run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve) or FAILED

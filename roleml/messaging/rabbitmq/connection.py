@@ -123,9 +123,17 @@ class Connection:
             MsgConnectionError: no host can be reached.
             ValueError: the URL names files that cannot be used.
         """
+        self.begin_connecting(session)
+        self.wait_until_connected()
+
+    def begin_connecting(self, session: Session) -> None:
+        """Do the first half of :meth:`start`, which does not wait. Raises its ``ValueError``."""
         self._url.parameters(0, {})  # raises ValueError here instead of in the thread
         self._session = session
         self._thread.start()
+
+    def wait_until_connected(self) -> None:
+        """Do the second half of :meth:`start`. Raises its ``MsgConnectionError``."""
         self._first.wait()
         if len(self._first_errors) == len(self._url.hosts):
             errors = [error for _, error in sorted(self._first_errors.items())]
@@ -172,10 +180,14 @@ class Connection:
             self._overdue = answered
         return False
 
-    def stop(self, stop: StopDeadline) -> None:
-        """Run all posted actions, and close the connection. Hang up if the broker does not answer in time."""
+    def begin_closing(self) -> None:
+        """Begin the work of :meth:`stop`, which must follow, without waiting."""
         self._stop_asked.set()
         self.post(self._close)
+
+    def stop(self, stop: StopDeadline) -> None:
+        """Run all posted actions, and close the connection. Hang up if the broker does not answer in time."""
+        self.begin_closing()
         if self.in_thread or not self._thread.is_alive():
             return
         if self.blocked or not self.wait(self._ended, stop):

@@ -23,7 +23,7 @@ from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.process import Process
 from roleml.messaging.rabbitmq.redeliveries import Acks
-from roleml.messaging.rabbitmq.steps import Steps, consume, one, together
+from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one
 from roleml.messaging.rabbitmq.topology import OWN_ENDPOINT, Endpoint
 from roleml.shared.deadline import StopDeadline
 
@@ -305,9 +305,10 @@ class Consumer:
     def _leave(self, admin: pika.channel.Channel) -> Steps:
         me = self._name
         on_cluster = self._connection.on_cluster
-        yield together(
+        unbind_inbox = one("queue_unbind", topology.inbox_queue(me), topology.CALL, topology.inbox_key(me))
+        yield at_once(
             topology.unbind_process(admin, me, self._process.queue, on_cluster=on_cluster),
-            partial(admin.queue_unbind, topology.inbox_queue(me), topology.CALL, topology.inbox_key(me)),
+            self._operations.channels.aside(unbind_inbox),
         )
 
     def _release_inbox(self, admin: pika.channel.Channel) -> Steps:

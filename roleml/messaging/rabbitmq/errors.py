@@ -22,7 +22,7 @@ CONNECTION_ERRORS = (pika.exceptions.AMQPError, AMQPConnectorException, OSError)
 OWN_ERROR = "an error in RoleML (please report it)"
 
 #: reply codes of AMQP
-NOT_FOUND, PRECONDITION_FAILED = 404, 406
+CONNECTION_FORCED, NOT_FOUND, PRECONDITION_FAILED = 320, 404, 406
 
 #: RabbitMQ's message if an inbox has an exclusive consumer
 _IN_USE = re.compile("queue 'q[.](?P<actor>[^.']+)[.]@inbox' .*in exclusive use")
@@ -64,6 +64,13 @@ def own_error(reason: BaseException) -> BaseException | None:
     return cause if any(name.startswith("roleml.") for name in modules) else None
 
 
+def is_outage(reason: BaseException) -> bool:
+    """Return true if an open connection has ended with the network or the broker, and not by a refusal."""
+    if isinstance(reason, pika.exceptions.ConnectionClosedByBroker):
+        return bool(reason.reply_code == CONNECTION_FORCED)
+    return isinstance(reason, pika.exceptions.AMQPConnectionError) and own_error(reason) is None
+
+
 def login_refused(error: BaseException) -> bool:
     """Return true if the broker does not know the user, or not with this password."""
     return any(isinstance(cause, pika.exceptions.ProbableAuthenticationError) for cause in _causes(error))
@@ -82,12 +89,25 @@ def may_pass(error: BaseException) -> bool:
     )
 
 
+def queues_refused(error: MsgConnectionError) -> bool:
+    """Return true if an actor could log in, but the broker has refused its name, queues or channels."""
+    cause = error.__cause__
+    if isinstance(cause, pika.exceptions.ConnectionClosedByBroker):
+        return not is_outage(cause)
+    return isinstance(cause, pika.exceptions.ChannelClosedByBroker | MsgConnectionError)
+
+
 def name_taken(actor: str) -> MsgConnectionError:
     """Return the error for a second actor of that name."""
     return MsgConnectionError(
         f"an actor named {actor!r} is already connected to this broker; stop that one first, or give "
         "this one another name (the name of a lost actor is free again within half a minute)"
     )
+
+
+def inbox_in_use(error: BaseException) -> bool:
+    """Return true if the broker has refused the consumer of an inbox, which has one already."""
+    return _IN_USE.search(str(error)) is not None
 
 
 def name_refused(error: MsgConnectionError) -> bool:

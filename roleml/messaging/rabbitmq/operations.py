@@ -12,6 +12,7 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -25,11 +26,13 @@ from roleml.messaging.rabbitmq.errors import (
     PRECONDITION_FAILED,
     explain_queue,
     explain_refusal,
+    inbox_in_use,
+    is_outage,
     other_arguments,
     reply_code,
 )
 from roleml.messaging.rabbitmq.steps import ChannelSteps, Steps, delete_unused
-from roleml.shared.deadline import Deadline, StopDeadline
+from roleml.shared.deadline import CHECK_S, Deadline, StopDeadline
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -39,8 +42,12 @@ DOWNLOAD_BYTES = 256 << 10
 MOST_SEQUENCES = 8
 #: The pause before queues are declared again that the broker has refused.
 RETRY_S = 1.0
+#: If the connection breaks during the first declarations, it gets this time to return. The broker may need
+#: half a minute to notice the loss, and to free the actor's name.
+FIRST_OUTAGE_S = 45.0
 
 Done = Callable[[BaseException | None], None]
+Opened = Callable[[pika.channel.Channel], Any]
 
 
 class Channels:
@@ -52,6 +59,8 @@ class Channels:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._idle: list[pika.channel.Channel] = []
+        #: the channels that are still opening, each with the callback of its taker, or None without one
+        self._opening: dict[pika.channel.Channel, Opened | None] = {}
         self._borrowed: dict[pika.channel.Channel, _Sequence] = {}
         self._running = 0
         self._waiting: deque[tuple[ChannelSteps, Done]] = deque()
@@ -75,6 +84,45 @@ class Channels:
 
         return begin
 
+    def open_ahead(self, number: int) -> None:
+        """Open channels that will soon be needed, so that they share one round trip."""
+        with suppress(pika.exceptions.NoFreeChannels):  # the step that lacks a channel reports this
+            for _ in range(number):
+                self._open()
+
+    def take(self, opened: Opened) -> None:
+        """Call ``opened`` with a channel that is never given back. Raises pika's error if there is none."""
+        free = sum(each.is_open for each in self._idle) + list(self._opening.values()).count(None)
+        # One is left for `aside`, which must work even when the connection has reached its limit.
+        self._when_open(self._free_channel() if free > 1 else self._open(), opened)
+
+    def _free_channel(self) -> pika.channel.Channel:
+        """Return a channel that nobody uses. It may still be opening."""
+        while self._idle:
+            channel = self._idle.pop()
+            if channel.is_open:
+                return channel
+        for channel, taker in self._opening.items():
+            if taker is None:
+                return channel
+        return self._open()
+
+    def _open(self) -> pika.channel.Channel:
+        channel = self.connection.open_channel(self._opened)
+        channel.add_on_close_callback(self._closed)
+        self._opening[channel] = None
+        return channel
+
+    def _when_open(self, channel: pika.channel.Channel, opened: Opened) -> None:
+        if channel in self._opening:
+            self._opening[channel] = opened
+        else:
+            opened(channel)
+
+    def _opened(self, channel: pika.channel.Channel) -> None:
+        taker = self._opening.pop(channel) or self._idle.append
+        taker(channel)
+
     def _ended(self, done: Done, error: BaseException | None) -> None:
         self._running -= 1
         if self._waiting:
@@ -82,21 +130,16 @@ class Channels:
         done(error)
 
     def _begin(self, make_steps: ChannelSteps, done: Done) -> None:
-        while self._idle:
-            channel = self._idle.pop()
-            if channel.is_open:
-                self._borrowed[channel] = sequence = _Sequence(self, channel, make_steps, done)
-                sequence.advance(None)
-                return
         try:
-            channel = self.connection.open_channel(lambda _: sequence.advance(None))
+            channel = self._free_channel()
         except pika.exceptions.AMQPError as e:  # none is free, or there is no connection
             done(e)
             return
-        channel.add_on_close_callback(self._closed)
         self._borrowed[channel] = sequence = _Sequence(self, channel, make_steps, done)
+        self._when_open(channel, lambda _: sequence.advance(None))
 
     def _closed(self, channel: pika.channel.Channel, reason: BaseException) -> None:
+        self._opening.pop(channel, None)
         if channel in self._borrowed:
             self._borrowed[channel].end(reason)
 
@@ -193,6 +236,8 @@ class Operations:
         self._stopped = False
         self._first = threading.Event()
         self._error: BaseException | None = None
+        #: the outage that has interrupted the first declarations, and the time that is left for them
+        self._outage: tuple[BaseException, Deadline] | None = None
         # below: only in the connection's thread
         self.ready = False
         #: whether the queues have been ready before
@@ -211,10 +256,22 @@ class Operations:
     # any thread
 
     def wait_for_queues(self) -> None:
-        """Wait until the queues are ready. Raises ``MsgConnectionError`` if the first attempt fails."""
-        self._first.wait()
+        """Wait until the queues are ready, if necessary on a new connection.
+
+        Raises:
+            MsgConnectionError: the broker refuses them, or does not answer, or does not return.
+        """
+        while not self._first.wait(CHECK_S):
+            if self._outage is not None and not self._awaits_return and not self._connection.is_open:
+                self._error, _ = self._outage
+                break
         if self._error is not None:
             raise explain_refusal(self._user, self._error, self._connection.blocked) from self._error
+
+    @property
+    def _awaits_return(self) -> bool:
+        """True for `FIRST_OUTAGE_S` after an outage has interrupted the first declarations."""
+        return self._outage is not None and not self._outage[1].exhausted
 
     def run(self, make_steps: ChannelSteps, stop: StopDeadline) -> None:
         """Run a sequence and wait for its end, or until ``stop``. Does nothing after :meth:`stop`.
@@ -306,7 +363,7 @@ class Operations:
                 channel.close()
             callback(channel)
 
-        self._connection.open_channel(opened)
+        self.channels.take(opened)
 
     def _make_queues(self, attempt: int, admin: pika.channel.Channel) -> Steps:
         """Declare the queues. This ends at the next step if a later attempt has begun."""
@@ -329,7 +386,9 @@ class Operations:
             self.again = True
         elif self._take_over(error, partial(self._declare_again, attempt)):
             return
-        elif not self.again:
+        elif not self.again and not self._connection.is_open and is_outage(error):
+            self._outage = self._outage or (error, Deadline(FIRST_OUTAGE_S))  # `connected` begins again
+        elif not self.again and not (self._awaits_return and inbox_in_use(error)):
             self._error = error
             self.disconnected()
             self._first.set()

@@ -23,7 +23,7 @@ from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.connection import Connection, Timer
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
-from roleml.messaging.rabbitmq.steps import Steps, together
+from roleml.messaging.rabbitmq.steps import at_once
 from roleml.messaging.transport import Absence, Presence, Receiver
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -286,24 +286,27 @@ class LastWills:
         self._channel: pika.channel.Channel | None = None
         self._held: dict[str, int] = {}
 
-    def declare(self, admin: pika.channel.Channel, channel: pika.channel.Channel, queue: str) -> Steps:
-        """Declare the queue of a new connection, and consume it on a separate channel."""
+    def declare(self, admin: pika.channel.Channel, queue: str) -> Callable[..., Any]:
+        """Return the operation that declares the queue of a new connection."""
         self._queue, self._key = queue, topology.wills_key(queue)
-        self._channel, self._held = channel, {}
         arguments = topology.labelled(topology.wills_arguments(), self._connection.label)
-        yield together(
-            partial(admin.queue_declare, queue, durable=True, arguments=arguments),
-            partial(admin.queue_bind, queue, topology.CALL, self._key),
-        )
-        yield partial(channel.basic_consume, queue, self._take, consumer_tag=self._consumer_tag)
-        self._connection.later(RENEWED_S, partial(self._renew, channel))
+        return partial(admin.queue_declare, queue, durable=True, arguments=arguments)
 
-    def delete(self, admin: pika.channel.Channel) -> Steps:
-        """Delete the queue after all actors have left."""
+    def consume(self, admin: pika.channel.Channel, channel: pika.channel.Channel) -> Callable[..., Any]:
+        """Return the step that binds the declared queue, and consumes it on a separate channel."""
+        self._channel, self._held = channel, {}
+        self._connection.later(RENEWED_S, partial(self._renew, channel))
+        return at_once(
+            partial(admin.queue_bind, self._queue, topology.CALL, self._key),
+            partial(channel.basic_consume, self._queue, self._take, consumer_tag=self._consumer_tag),
+        )
+
+    def delete(self) -> None:
+        """Delete the queue after all actors have left. The broker does this before it closes the channel."""
         channel, self._channel = self._channel, None
         if channel is not None and channel.is_open:
-            yield partial(channel.basic_cancel, self._consumer_tag)  # or the broker reports the deletion
-            yield partial(admin.queue_delete, self._queue)
+            channel.basic_cancel(self._consumer_tag)  # or the broker reports the deletion
+            channel.queue_delete(self._queue)
 
     def write(self, actor: str) -> None:
         """Publish a will for an actor, which replaces an earlier one."""

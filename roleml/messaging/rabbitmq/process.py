@@ -40,7 +40,7 @@ from roleml.messaging.rabbitmq.operations import Channels, Operations
 from roleml.messaging.rabbitmq.presence import LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Acks, Recent
-from roleml.messaging.rabbitmq.steps import Steps
+from roleml.messaging.rabbitmq.steps import Steps, at_once, together
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver
@@ -52,6 +52,8 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 PREFETCH = 256
 #: The interval of checks on a cluster that the node still stores messages. It may fail two of them.
 CHECK_S = 10.0
+#: The channels that each consuming connection needs: for events, wills, the first actor, and two sequences.
+FIRST_CHANNELS = 5
 
 
 class Nobody:
@@ -105,20 +107,22 @@ class Process:
 
     def start(self) -> None:
         """Connect. Raises ``MsgConnectionError``."""
-        self.publishing.start(self.publisher)
+        self.consuming.begin_connecting(self)
         try:
-            self.consuming.start(self.operations)
+            self.publishing.start(self.publisher)
+            self.consuming.wait_until_connected()
             self.operations.wait_for_queues()
         except MsgConnectionError:
-            at_once = StopDeadline()
-            at_once.shorten(0.0)
-            self.stop(at_once)
+            now = StopDeadline()
+            now.shorten(0.0)
+            self.stop(now)
             raise
 
     def stop(self, stop: StopDeadline, *, announced: bool = True) -> None:
         """Disconnect. Unless the end of the actors was ``announced``, the broker publishes their wills."""
         if announced:
-            self.operations.run_if_ready(self.wills.delete, stop)
+            self.consuming.post(self.wills.delete)
+            self.consuming.begin_closing()
         self.publisher.stop()
         self.publishing.stop(stop)
         self.consuming.stop(stop)
@@ -133,6 +137,13 @@ class Process:
 
     # in the consuming connection's thread
 
+    def connected(self) -> None:
+        self.channels.open_ahead(FIRST_CHANNELS)
+        self.operations.connected()
+
+    def disconnected(self) -> None:
+        self.operations.disconnected()
+
     def attach(self, member: Operations) -> None:
         """Declare the queues of an actor, each time after those of the process."""
         self._members.append(member)
@@ -146,17 +157,22 @@ class Process:
     def make_queues(self, admin: pika.channel.Channel) -> Steps:
         name, connection = self._first, self.consuming.id
         self.queue, wills = topology.process_queue(name, connection), topology.wills_queue(name, connection)
-        events = yield self.operations.open_channel
-        held = yield self.operations.open_channel
-        yield from topology.declare_shared_exchanges(self.channels.aside)
+        events, held = yield at_once(self.operations.open_channel, self.operations.open_channel)
         arguments = topology.labelled(topology.process_arguments(), self.consuming.label)
-        yield partial(admin.queue_declare, self.queue, exclusive=True, arguments=arguments)
+        declare = partial(admin.queue_declare, self.queue, exclusive=True, arguments=arguments)
+        missing_exchange, *_ = yield at_once(
+            self.channels.aside(topology.check_shared_exchanges),
+            together(declare, self.wills.declare(admin, wills)),
+            partial(events.basic_qos, prefetch_count=PREFETCH),
+        )
+        if missing_exchange is not None:
+            yield from topology.declare_shared_exchanges(self.channels.aside)
         yield from self.bindings.restore(admin, self.queue)
-        yield from self.wills.declare(admin, held, wills)
-        yield partial(events.basic_qos, prefetch_count=PREFETCH)
         take = partial(self._take, Acks(self.consuming, events))
         tag = topology.labelled_tag("process", self.consuming.label)
-        yield partial(events.basic_consume, self.queue, take, consumer_tag=tag)
+        yield at_once(
+            self.wills.consume(admin, held), partial(events.basic_consume, self.queue, take, consumer_tag=tag)
+        )
 
     def queues_ready(self) -> None:
         for member in self._members:

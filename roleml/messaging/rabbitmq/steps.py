@@ -25,12 +25,33 @@ def together(*operations: Callable[..., Any]) -> Callable[..., Any]:
     """Return several operations on one channel as one step, whose answer is that to the last one.
 
     The broker works on them in order. If it refuses one, it closes the channel and ignores the others.
+    They take one round trip, and one more for each earlier ``queue_unbind``, whose answer pika awaits.
     """
 
     def begin(*, callback: Callable[..., Any]) -> None:
         for operation in operations[:-1]:
             operation()
         operations[-1](callback=callback)
+
+    return begin
+
+
+def at_once(*steps: Callable[..., Any]) -> Callable[..., Any]:
+    """Return steps on different channels as one step, whose answer is the list of theirs.
+
+    They take one round trip together. The broker works on them in any order.
+    """
+
+    def begin(*, callback: Callable[[list[Any]], Any]) -> None:
+        answers: dict[int, Any] = {}
+
+        def take_answer(position: int, answer: Any) -> None:
+            answers[position] = answer
+            if len(answers) == len(steps):
+                callback([answers[each] for each in range(len(steps))])
+
+        for position, step in enumerate(steps):
+            step(callback=partial(take_answer, position))
 
     return begin
 

@@ -247,6 +247,11 @@ def wills_arguments() -> dict[str, Any]:
 # steps
 
 
+def check_shared_exchanges(channel: pika.channel.Channel) -> Steps:
+    """Fail unless the exchanges exist that all actors share."""
+    yield together(*[partial(channel.exchange_declare, each, passive=True) for each in (CALL, PRESENCE)])
+
+
 def declare_shared_exchanges(aside: Callable[[ChannelSteps], Callable[..., Any]]) -> Steps:
     """Declare the exchanges that all actors share. A provisioned broker already has them."""
     for exchange in (CALL, PRESENCE):
@@ -323,6 +328,7 @@ def bind_endpoint(
 
     There is a key for each channel. These keys replace those of ``before``.
     """
+    operations: list[Callable[..., Any]] = []
     for kind, channels, outdated in (
         (Kind.SERVICE, endpoint.services, before.services),
         (Kind.TASK, endpoint.tasks, before.tasks),
@@ -333,14 +339,13 @@ def bind_endpoint(
         queue = request_queue(actor, name, kind)
         keys = {request_key(actor, name, kind, each) for each in channels}
         gone = {request_key(actor, name, kind, each) for each in outdated} - keys
-        operations: list[Callable[..., Any]] = []
         operations += [partial(channel.queue_unbind, queue, CALL, key) for key in sorted(gone)]
         if keys and not own:
             declared = labelled(request_arguments(name, kind, on_cluster=on_cluster), label)
             operations.append(_declare(channel, queue, declared, old))
         operations += [partial(channel.queue_bind, queue, CALL, key) for key in sorted(keys)]
-        if operations:
-            yield together(*operations)
+    if operations:
+        yield together(*operations)
 
 
 def declare_event(source: Address, name: str) -> ChannelSteps:
@@ -370,11 +375,11 @@ def declare_with_mark(queue: str, mark: Binding) -> ChannelSteps:
 
 
 def delete_events(channel: pika.channel.Channel, source: Address, event_names: Iterable[str]) -> Steps:
+    exchanges = []
     for name in event_names:
-        yield together(
-            partial(channel.exchange_delete, filter_exchange(source, name)),
-            partial(channel.exchange_delete, event_exchange(source, name)),
-        )
+        exchanges += [filter_exchange(source, name), event_exchange(source, name)]
+    if exchanges:
+        yield together(*[partial(channel.exchange_delete, each) for each in exchanges])
 
 
 def declare_dead_queue(

@@ -8,6 +8,7 @@ import re
 import shlex
 import ssl
 import subprocess
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -23,6 +24,7 @@ from roleml.hub.common.messages import Assignment
 from roleml.hub.execution.network import Network
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.admin import sync_connection
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import wrapped_transports
@@ -184,11 +186,12 @@ def test_a_machine_waits_for_its_broker_but_not_after_a_refusal(
     opened = Mock(side_effect=[*down, Mock(), *refusals])
     monkeypatch.setattr("roleml.messaging.rabbitmq.admin.sync_connection.SyncConnection", opened)
     monkeypatch.setattr(standing, "FIRST_PAUSE_S", 0)
-    standing._wait_for_broker(url := BrokerURL.parse("amqp://north@broker.example/study"))
+    connect = partial(sync_connection.connect, BrokerURL.parse("amqp://north@broker.example/study"), "test")
+    standing._wait_for_broker(connect)
     assert [each.partition(":")[0] for each in caplog.messages] == ["waiting for the broker"] * 2
     for error in ("password is wrong", "does not exist"):
         with pytest.raises(MsgConnectionError, match=error):
-            standing._wait_for_broker(url)
+            standing._wait_for_broker(connect)
 
 
 @pytest.mark.broker

@@ -161,7 +161,7 @@ def test_an_actor_has_one_will_which_is_renewed_until_it_leaves() -> None:
     connection, admin, channel = Mock(label="study"), Mock(), Mock()
     wills = LastWills(connection, "user", {"a": "boot"})
     wills.write("a")
-    for step in wills.declare(admin, channel, "queue"):
+    for step in (wills.declare(admin, "queue"), wills.consume(admin, channel)):
         step(callback=None)
     take = channel.basic_consume.call_args.args[1]
 
@@ -182,9 +182,9 @@ def test_an_actor_has_one_will_which_is_renewed_until_it_leaves() -> None:
     wills.revoke("a")
     wills.revoke("a")
     assert channel.basic_ack.call_args_list == [call(1), call(2)]
-    for step in [*wills.delete(admin), *wills.delete(admin)]:
-        step()
-    assert (channel.basic_cancel.call_args_list, admin.queue_delete.call_args_list) == (
+    for _ in range(2):
+        wills.delete()
+    assert (channel.basic_cancel.call_args_list, channel.queue_delete.call_args_list) == (
         [call("wills for study")],
         [call("queue")],
     )

@@ -99,7 +99,7 @@ def test_the_wills_are_deleted_only_after_an_announced_end(announced: bool) -> N
     process, parts = with_stand_ins()
     process.stop(StopDeadline(), announced=announced)
     ends = ["publisher.stop", "publishing.stop", "consuming.stop"]
-    assert names(parts) == ["operations.run_if_ready"] * announced + ends
+    assert names(parts) == ["consuming.post", "consuming.begin_closing"] * announced + ends
 
 
 def test_a_process_whose_queues_are_refused_disconnects_without_waiting() -> None:
