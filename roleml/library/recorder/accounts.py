@@ -100,7 +100,7 @@ def is_valid_export(actor: str, export: Any) -> bool:
             if not seconds.keys() <= set(PHASES):
                 return False
             amounts += [row["sent"], row["received"], row["measured"], *seconds.values()]
-            amounts += [row.get("calls", 0), row.get("unanswered", 0), row.get("longest_s", 0)]
+            amounts += [row.get(name, 0) for name in ("calls", "unanswered", "longest_s", "reused")]
         for amount in amounts:
             parse_amount(amount)
         json.dumps(export)

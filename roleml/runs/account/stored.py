@@ -107,7 +107,7 @@ class StoredAccount:
                     partner = actor_of(address)
                     links[process["actor"], partner] += row["sent"]
                     links[partner, process["actor"]] += row["received"]
-                    measured_bytes += row["measured"]
+                    measured_bytes += row["measured"] - row.get("reused", 0)
                     if row.get("calls"):
                         channel = address.rpartition("/")[2]
                         callees[partner].add(row)

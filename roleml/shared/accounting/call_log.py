@@ -140,8 +140,10 @@ class CallLog:
             row: dict[str, Any] = {
                 "sent": totals.sent,
                 "received": totals.received,
-                "measured": totals.measured,
+                "measured": max(totals.measured, 0),
             }
+            if totals.measured < 0:  # it has used payloads that another actor counts as measured
+                row["reused"] = -totals.measured
             if with_times:
                 row |= {"calls": totals.calls, "longest_s": totals.longest_s, "seconds": dict(totals.seconds)}
                 row["unanswered"] = totals.unanswered

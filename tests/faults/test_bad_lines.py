@@ -1,0 +1,89 @@
+"""Studies over slow, distant and breaking lines. Those that take minutes run only in `make faults`."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+import numpy as np
+import pytest
+
+from roleml.runs.account.stored import StoredAccount
+from tests.faults.consortium import ROWS, Consortium
+from tests.faults.proxy import Proxy
+from tests.tutorial import TUTORIAL, check_tutorial
+
+pytestmark = [pytest.mark.broker, pytest.mark.system]
+
+LONG = bool(os.environ.get("ROLEML_FAULTS"))
+MODEL_BYTES = 2_000_000
+SLOW_BYTES_PER_S = 256_000 / 8
+FAR_S = 0.6
+
+
+def weights_of(run):
+    with np.load(run.folder / "model.npz") as saved:
+        return saved["weights"]
+
+
+@pytest.fixture(scope="module")
+def plain(broker_server, tmp_path_factory):
+    with Consortium(broker_server, tmp_path_factory.mktemp("plain"), plain=True) as consortium:
+        consortium.start()
+        yield consortium
+
+
+def test_the_sites_of_a_hierarchy_download_each_model_once(plain):
+    hierarchy = {"type": "hierarchy", "options": {"aggregators": [2, 1]}}
+    run = plain.train(MODEL_BYTES, rounds=3, architecture=hierarchy)
+    assert [line.down.nbytes // MODEL_BYTES for line in plain.lines.values()] == [4, 4, 4]
+    assert StoredAccount.read(run.folder).measured_bytes // MODEL_BYTES == len(ROWS)
+
+
+def test_a_run_with_a_deadline_ends_before_a_slow_site_has_its_first_model(plain, monkeypatch):
+    north = plain.lines["north"]
+    monkeypatch.setattr(north.down, "bytes_per_s", SLOW_BYTES_PER_S)
+    nbytes = 5 * MODEL_BYTES
+    run = plain.train(nbytes, rounds=2, deadline_s=1, at_least=2)
+    assert north.down.nbytes < nbytes
+    assert StoredAccount.read(run.folder).links["server", "north"] == nbytes
+
+
+if LONG:
+
+    @pytest.mark.timeout(950)
+    def test_a_study_over_bad_lines_has_the_weights_of_loopback(broker_server, tmp_path, capsys):
+        with Consortium(broker_server, tmp_path) as consortium:
+            consortium.start()
+            expected = weights_of(consortium.train(MODEL_BYTES, rounds=3))
+            slow, far, breaking = consortium.lines.values()
+            slow.up.bytes_per_s = slow.down.bytes_per_s = SLOW_BYTES_PER_S
+            far.round_trip_s = FAR_S
+            breaking.up.reset_after_bytes = breaking.down.reset_after_bytes = 1_500_000
+            began_s = time.monotonic()
+            run = consortium.train(MODEL_BYTES, rounds=3)
+            seconds = time.monotonic() - began_s
+            carried = [line.down.nbytes + line.up.nbytes for line in (slow, far, breaking)]
+        least_bytes = (4 + 3) * MODEL_BYTES  # a masked weight has four bytes, like a plain one
+        time_ratio = seconds * SLOW_BYTES_PER_S / least_bytes
+        byte_ratios = [round(nbytes / least_bytes, 2) for nbytes in carried]
+        with capsys.disabled():
+            sys.stdout.write(
+                f"\n{seconds:.0f} s; over the least: time {time_ratio:.2f}, bytes {byte_ratios}\n"
+            )
+        np.testing.assert_array_equal(weights_of(run), expected)
+        assert dict(run.contributions) == dict.fromkeys(ROWS, 3)
+        assert breaking.resets >= 7
+        assert max(carried) <= 1.25 * least_bytes
+
+    @pytest.mark.skipif(not TUTORIAL.is_dir(), reason="the tutorial does not lie beside this repository")
+    @pytest.mark.parametrize(("bytes_per_s", "round_trip_s"), [(SLOW_BYTES_PER_S, 0), (None, FAR_S)])
+    def test_the_tutorial_runs(bytes_per_s, round_trip_s, broker_node, broker_url, tmp_path):
+        with Proxy(broker_node.port) as line:
+            line.up.bytes_per_s = line.down.bytes_per_s = bytes_per_s
+            line.round_trip_s = round_trip_s
+            check_tutorial(
+                tmp_path, ROLEML_BROKER=broker_url.replace(f":{broker_node.port}", f":{line.port}")
+            )
+            assert line.down.nbytes > 0
