@@ -48,7 +48,7 @@ class Machine:
     def __init__(self, folder: Path) -> None:
         self.folder, self.results, self.now = folder, folder / "results", 0.0
         self.parts, self.configs = MagicMock(), dict[str, Any]()
-        self.coordinator = Mock(FLCoordinator, wait_for_lost=None)
+        self.coordinator = Mock(FLCoordinator, wait_for_lost=None, _clients=Mock())
         #: the time from which each actor of another machine has started
         self.up_s: dict[str, float] = {}
         self.parts.conduct.return_value = Outcome({"loss": 0.5}, 1.0, 0, 0, 0, 0)
