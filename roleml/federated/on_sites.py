@@ -73,7 +73,7 @@ class HubCall:
         preparation = Preparation(draft, notes)
         preparation.check()
         with connect(self.hub) as client:
-            client.overview()  # raises if the hub is offline, so that no run waits there without a number
+            preparation.overview(client)  # raises if the hub is offline: no run may wait without a number
             submission = preparation.complete(client)
             if submission is None:
                 assert preparation.first_run is not None

@@ -18,6 +18,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandlerProperties, attribute
 from roleml.core.role.exceptions import NoSuchRoleError, RoleInteractionError
 from roleml.core.status import StatusError
+from roleml.shared.overlapping import for_each_overlapping
 
 logger = logging.getLogger("roleml.managers.event")
 
@@ -32,6 +33,8 @@ class AutoSubscription:
     #: the name of the method
     tag: str
     properties: EventHandlerProperties
+    #: whether several members are asked at a time, since each answer crosses a network
+    overlaps: bool = False
     ended: bool = False
     #: the local role used in place of a relationship without members; changes of the relationship do not
     #: affect it
@@ -39,24 +42,29 @@ class AutoSubscription:
 
     def subscribe(self, members: Collection[RoleInstanceID]) -> None:
         """Subscribe to the members that the filter accepts, and wait for their answers. Errors are logged."""
+        wanted = (member for member in members if not self.ended and self._wants(member))
+        if self.overlaps:
+            for_each_overlapping(self._subscribe_to, dict.fromkeys(wanted))
+        else:
+            for member in wanted:
+                self._subscribe_to(member)
+
+    def _subscribe_to(self, member: RoleInstanceID) -> None:
         channel = self.properties.channel_name
-        for member in members:
-            if self.ended or not self._wants(member):
-                continue
-            try:
-                self.events.subscribe(
-                    self.name,
-                    member,
-                    channel,
-                    getattr(self.role, self.tag),
-                    conditions=self.properties.conditions,
-                    mode=self.properties.mode,
-                    one_at_a_time=self.properties.one_at_a_time,
-                    tag=self.tag,
-                )
-            except (RoleInteractionError, NoSuchRoleError, StatusError, ValueError, TypeError) as e:
-                if not self.ended:
-                    logger.error("%s cannot subscribe to %s of %s: %s", self.name, channel, member, e)
+        try:
+            self.events.subscribe(
+                self.name,
+                member,
+                channel,
+                getattr(self.role, self.tag),
+                conditions=self.properties.conditions,
+                mode=self.properties.mode,
+                one_at_a_time=self.properties.one_at_a_time,
+                tag=self.tag,
+            )
+        except (RoleInteractionError, NoSuchRoleError, StatusError, ValueError, TypeError) as e:
+            if not self.ended:
+                logger.error("%s cannot subscribe to %s of %s: %s", self.name, channel, member, e)
 
     def unsubscribe(self, members: Collection[RoleInstanceID]) -> None:
         for member in members:
@@ -72,10 +80,10 @@ class AutoSubscription:
             return False
 
 
-def auto_subscriptions(name: str, role: Role, events: Events) -> list[AutoSubscription]:
+def auto_subscriptions(name: str, role: Role, events: Events, *, overlaps: bool) -> list[AutoSubscription]:
     """Return one for each declared event handler of the role whose conditions have values."""
     return [
-        AutoSubscription(events, role, name, tag, resolved)
+        AutoSubscription(events, role, name, tag, resolved, overlaps)
         for tag, properties in type(role).event_handlers.items()
         if (resolved := _resolve(name, role, properties)) is not None
     ]

@@ -60,12 +60,12 @@ class _Handler:
 class _Follower:
     """A hosted role, with its declared handlers."""
 
-    def __init__(self, name: str, role: Role, events: Events) -> None:
+    def __init__(self, name: str, role: Role, events: Events, *, overlaps: bool) -> None:
         self.name = name
         self.started = False
         declared = type(role).member_handlers.items()
         self.handlers = [_Handler(name, attribute, role, wanted) for attribute, wanted in declared]
-        self.subscriptions = auto_subscriptions(name, role, events)
+        self.subscriptions = auto_subscriptions(name, role, events, overlaps=overlaps)
 
     def handlers_of(self, relationship: str) -> list[_Handler]:
         return [each for each in self.handlers if each.wanted.relationship == relationship]
@@ -125,7 +125,7 @@ class Members:
     # roles of this actor
 
     def add_role(self, name: str, role: Role) -> None:
-        follower = _Follower(name, role, self._events)
+        follower = _Follower(name, role, self._events, overlaps=self._mailbox.transport.connects_processes)
         with self._lock:
             self._followers[name] = follower
 

@@ -21,6 +21,7 @@ from roleml.runs.place import FAILED_SITES
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
+from roleml.shared.overlapping import for_each_overlapping
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
 
@@ -46,16 +47,15 @@ class RunCopy:
     def update(self, view: RunView) -> bool:
         """Download the files that have changed at the hub. Return False if the run has no folder yet."""
         files = self._client.ask("list-files", number=self._number)
+        changed = []
         for name, state in files.items():
             file = (self.folder / name).resolve()
             if not file.is_relative_to(self.folder):
                 raise CommandError(f"the hub names a file outside of the run's folder: {name!r}")
             is_wanted = not self._only or file.suffix in self._only or name in self._only
-            if not is_wanted or state == self._copied.get(name):
-                continue
-            grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
-            if self._download(name, file, grows=grows):
-                self._copied[name] = state
+            if is_wanted and state != self._copied.get(name):
+                changed.append(name)
+        for_each_overlapping(lambda name: self._download(name, files[name]), changed)
         if RUN in self._copied and view.state in _STATES:  # only the hub knows why
             run = Run.read(self.folder)
             run.state = _STATES[view.state]
@@ -71,8 +71,10 @@ class RunCopy:
             )
         return RUN in files
 
-    def _download(self, name: str, file: Path, *, grows: bool) -> bool:
-        """Download one file, or only its new end if it `grows`. Return False if the hub no longer has it."""
+    def _download(self, name: str, state: tuple[int, int]) -> None:
+        """Download a file with this size and time, or only its new end. Delete it if the hub has done so."""
+        file = (self.folder / name).resolve()
+        grows = name in self._copied and file.suffix == ".jsonl" and state[0] >= file.stat().st_size
         file.parent.mkdir(parents=True, exist_ok=True)
         with (
             nullcontext(file) if grows else replacing(file) as draft,
@@ -86,7 +88,8 @@ class RunCopy:
                     break
         if chunk is None:
             file.unlink()
-        return chunk is not None
+        else:
+            self._copied[name] = state
 
 
 def _notes_in(view: RunView) -> list[Line]:

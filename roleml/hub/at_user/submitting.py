@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +36,7 @@ from roleml.hub.at_user.schema_study import (
 from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.watching import watch
-from roleml.hub.common.messages import DeviceView, RunView
+from roleml.hub.common.messages import DeviceView, Overview, RunView
 from roleml.hub.common.status_text import abbreviate_names, describe_classes
 from roleml.hub.common.submission import NoSampleError, Submission
 from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
@@ -66,6 +68,7 @@ class Preparation:
         self._preview: Submission | None = None
         #: the final state of the study or survey, if there was one
         self.first_run: RunView | None = None
+        self._overview: Overview | None = None
 
     def check(self) -> None:
         """Do all that needs no hub, and show the notes. Raise CommandError or ConfigError for a mistake."""
@@ -95,6 +98,12 @@ class Preparation:
         for warning in omitted_reader_warnings(options, draft.file.parent):
             self._say(f"warning: {warning}")
 
+    def overview(self, client: HubClient) -> Overview:
+        """Return the hub's overview. It is asked for once, and again after a study or survey."""
+        if self._overview is None:
+            self._overview = client.overview()
+        return self._overview
+
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
         submission = self._with_schema_of_sites(client)
@@ -105,11 +114,11 @@ class Preparation:
 
     def _add_caveats_for_earlier_hub(self, client: HubClient, submission: Submission) -> None:
         """If the hub will not find a run's caveats, add all that the published rules leave possible."""
-        hub = client.overview()
+        hub = self.overview(client)
         if hub.stores_caveats and hub.knows_rare_values:
             return
         study = submission.study
-        sites = [site.name for site in _matching_sites(client, self._draft) if site.min_count > 1]
+        sites = [site.name for site in _matching_sites(hub, self._draft) if site.min_count > 1]
         caveats = []
         if not hub.stores_caveats:
             caveats = [*rare_row_caveats(study, dict.fromkeys(sites)), *trained_row_caveats(study, {})]
@@ -138,7 +147,7 @@ class Preparation:
         draft = self._draft
         if uses_columns(draft.config) or draft.options.get("test_only"):
             return
-        names = [site.name for site in _matching_sites(client, draft) if site.min_count > 1]
+        names = [site.name for site in _matching_sites(self.overview(client), draft) if site.min_count > 1]
         if not names:
             return
         effects = [
@@ -167,7 +176,7 @@ class Preparation:
             if draft.key_file is None:
                 refusal += "; to sign it, add " + ("sign=KEY_FILE" if draft.from_python else "--sign KEY")
             raise CommandError(f"the hub would refuse the training, so no site was asked: {refusal}")
-        sites = _matching_sites(client, draft)
+        sites = _matching_sites(self.overview(client), draft)
         obstacles_by_site = expected_obstacles(draft, sites)
         obstacles = [f"{site}: {text}" for site, texts in obstacles_by_site.items() for text in texts]
         needed = max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options))
@@ -206,7 +215,7 @@ class Preparation:
         own: dict[str, Any] = next((each["schema"] for each in readings if each.get("schema")), {})
         if all(column["kind"] != "category" for column in own.get("inputs", ())):
             return submission
-        reason = _reason_against_study(client, draft)
+        reason = _reason_against_study(partial(self.overview, client), draft)
         if not reason:
             self._check_obstacles(client)
             if not draft.options.get("target"):
@@ -225,7 +234,7 @@ class Preparation:
         """Return the option `schema` from a study of the sites' tables, or None if the study fails."""
         number = self._study
         if not number:
-            devices = _matching_sites(client, draft)
+            devices = _matching_sites(self.overview(client), draft)
             min_count = max((device.min_count for device in devices), default=1)
             study = draft.as_study(study_options(draft.options, min_count))
             number = _queue_first_run(client, study.submission())
@@ -254,6 +263,7 @@ class Preparation:
 
     def _wait_for_result(self, client: HubClient, number: int, after_interruption: str) -> Any:
         """Watch a study or survey, and return its result, or None if it does not finish."""
+        self._overview = None
         try:
             self.first_run = watch(client, number, self._say)
         except KeyboardInterrupt:
@@ -301,7 +311,7 @@ def _check_study_fits(draft: Draft, *, is_requested: bool) -> None:
         )
 
 
-def _reason_against_study(client: HubClient, draft: Draft) -> str:
+def _reason_against_study(get_overview: Callable[[], Overview], draft: Draft) -> str:
     """Return the reason not to start a study that the user has not asked for, or "" if there is none."""
     advice = "; --study finds those of all sites"
     if draft.from_python:
@@ -311,7 +321,7 @@ def _reason_against_study(client: HubClient, draft: Draft) -> str:
     if draft.options.get("script") or draft.options.get("model") != "mlp":
         return f"your model may need this number of inputs{advice}"
     try:
-        online = sum(site.state in ("free", "busy") for site in _matching_sites(client, draft))
+        online = sum(site.state in ("free", "busy") for site in _matching_sites(get_overview(), draft))
     except MsgConnectionError:
         return "the hub is offline"
     if online < max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options)):
@@ -319,11 +329,11 @@ def _reason_against_study(client: HubClient, draft: Draft) -> str:
     return ""
 
 
-def _matching_sites(client: HubClient, draft: Draft) -> list[DeviceView]:
+def _matching_sites(hub: Overview, draft: Draft) -> list[DeviceView]:
     """Return the hub's sites whose names and labels fit a draft's section `fleet`."""
     fleet = draft.fleet
     return [
         site
-        for site in client.overview().devices
+        for site in hub.devices
         if match_actors([site.name], fleet.devices) and set(fleet.labels) <= set(site.labels)
     ]

@@ -64,6 +64,7 @@ from roleml.messaging.transport import wrapped_transports
 from roleml.shared import spool
 from roleml.shared.importing import guard_names
 from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.overlapping import in_background
 from roleml.shared.units import ago
 
 logger = logging.getLogger("roleml.hub")
@@ -198,6 +199,9 @@ class RunProcess:
         """Build and start the site's actor, with the journal that the server asks, and wait for its end."""
         self.build_actors()
         ((name, actor),) = self._actors.items()
+        first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
+        earlier = [each for each in self._actors_started_before(name) if each in first]
+        earlier_started = in_background(self._wait_for, earlier)  # while the journal gets its queue
         roles = {key: role for key, role in actor.roles.items() if key in self._configs[name]["roles"]}
         failures = FailureWatch(roles, self._folder / "failure.txt", self._reporter.report_failure)
         failures.restore()
@@ -218,9 +222,8 @@ class RunProcess:
         self.censor.names.update(
             channel for role in actor.roles.values() for channel in (*role.services, *role.tasks)
         )
-        first = {CONDUCTOR, *(self._study.experiment(self._hosts).run_spec().get("deployment_order") or ())}
         try:
-            self._wait_for([each for each in self._actors_started_before(name) if each in first])
+            earlier_started.result()
             actor.start()
             self._reporter.update(state="running")
             actor.wait()
@@ -310,7 +313,7 @@ class RunProcess:
             }
             if missing:
                 time.sleep(pause_s)
-            pause_s = min(1.2 * pause_s, 5.0)
+            pause_s = min(1.03 * pause_s, 5.0)
 
     def _record_declaration(self, actor: str, role: str, event: str) -> None:
         """Write down a queue or exchange of the run, so that the supervisor can delete it afterwards."""

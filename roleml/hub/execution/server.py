@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from roleml.core.actor.actor import Actor, require_written, unwritten
 from roleml.core.actor.log_forwarding import BATCH_EVERY_S
@@ -46,7 +46,7 @@ from roleml.library.architectures.hierarchy import EdgeAggregator
 from roleml.library.caveats import HIDING_KINDS, Caveat
 from roleml.library.floors import has_effect
 from roleml.library.prediction.saved import MODEL_FILE
-from roleml.library.recorder.logs import LOGS
+from roleml.library.recorder.logs import LOGS, LogLine
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.coordinating import BaseCoordinator
@@ -62,6 +62,7 @@ from roleml.runs.reading.reader import Reader
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
+from roleml.shared.overlapping import in_background
 
 STOP_S = 15.0
 #: The recorder's time for a silent actor. On a busy machine, a shorter one loses the first metrics. A run
@@ -72,6 +73,22 @@ HURRIED_S = 5.0
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
 #: the roles whose rounds can wait for sites
 _WAITING = (BaseCoordinator, EdgeAggregator)
+
+
+class _SiteFacts(NamedTuple):
+    """The answers of the sites' journals before and after the commands. The keys are actors."""
+
+    warnings: list[LogLine]
+    data_sets: dict[str, list[str]]
+    checksums: dict[str, str]
+
+
+def _ask_for_site_facts(asker: Role, online: list[str]) -> _SiteFacts:
+    """Ask the journals of the `online` actors, in one round trip."""
+    warnings = in_background(warnings_so_far, asker, online)
+    data_sets = in_background(data_set_names, asker, online)
+    checksums = data_checksums(asker, online)
+    return _SiteFacts(warnings.result(), data_sets.result(), checksums)
 
 
 class Server(ExitStack):
@@ -162,22 +179,26 @@ class Server(ExitStack):
         roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
         conductor = conductor_of(self._actors[CONDUCTOR])
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
+        hosts = self._assignment.hosts
+        first_facts = in_background(
+            lambda: _ask_for_site_facts(conductor, self._online_in(recording.actor.reports_of(hosts)))
+        )
         recording.follow(configs, timeout_s)
-        recording.catch_up(self._assignment.hosts, partial(last_entries, conductor))
-        online = self._online_in(recording.actor.reports_of(self._assignment.hosts))
-        recording.catch_up_logs(warnings_so_far(conductor, online))
-        self._record_site_data(conductor, online)
+        recording.catch_up(hosts, partial(last_entries, conductor))
+        self._record_site_facts(recording, first_facts.result())
         outcome = conduct(self._experiment, conductor, roles)
-        time.sleep(LAST_LOGS_S)
+        logs_due_s = time.monotonic() + LAST_LOGS_S
+        recording.stop_watching()
+        time.sleep(max(0.0, logs_due_s - time.monotonic()))
+        last_reports = in_background(recording.actor.reports_of, configs)
         recording.finish(timeout_s)
-        answers = recording.actor.reports_of(configs)
+        answers = last_reports.result()
         needed = configs if self._assignment.waits else self._actors  # otherwise, sites may fail
         check_finished({name: each for name, each in answers.items() if name in needed})
         online = self._online_in(answers)
-        self._record_site_data(conductor, online)
+        last_facts = in_background(_ask_for_site_facts, conductor, online)
         self._record_omissions(conductor, online)
-        # a short run may end before a site has begun to forward its log
-        recording.catch_up_logs(warnings_so_far(conductor, online))
+        self._record_site_facts(recording, last_facts.result())
         may_have_streams = "reader" in self._study.needs
         if may_have_streams or any(is_class(role, "tester") for role in roles_in(self._study.config)):
             self._data_caveats = data_caveats(conductor, online)
@@ -251,13 +272,13 @@ class Server(ExitStack):
         told = omissions_of(asker, [name for name in online if hosts[name] in self._omissions])
         self._omissions |= {hosts[name]: omits for name, omits in told.items()}
 
-    def _record_site_data(self, asker: Role, online: list[str]) -> None:
-        """Ask the sites of the `online` actors for the names and checksums of their data."""
+    def _record_site_facts(self, recording: Recording, facts: _SiteFacts) -> None:
+        """Record the names and checksums of the sites' data, and the warnings that the log lacks."""
+        recording.catch_up_logs(facts.warnings)  # a short run may end before a site forwards its log
         hosts = self._assignment.hosts
-        data_sets = {hosts[name]: names for name, names in data_set_names(asker, online).items()}
+        data_sets = {hosts[name]: names for name, names in facts.data_sets.items()}
         self._run.details[SITE_DATA_SETS] = self._run.details.get(SITE_DATA_SETS, {}) | data_sets
-        found = data_checksums(asker, online)
-        _record_checksums(self._run, {hosts[name]: checksum for name, checksum in found.items()})
+        _record_checksums(self._run, {hosts[name]: checksum for name, checksum in facts.checksums.items()})
         self._run.save()
 
     def _keep_best_model_if_stopped(self, _: object, error: object, *__: object) -> None:

@@ -145,13 +145,33 @@ def count(ask: Ask, edges: Mapping[str, Array]) -> dict[str, Array]:
 
 def find_values(ask: Ask, columns: Sequence[str], wanted: Callable[[str, Bins], Array]) -> dict[str, Bins]:
     """Return bins for columns of numbers. `wanted` selects the bins to divide, by position or with a mask."""
-    return _search(ask, dict.fromkeys(columns, np.concatenate([-POWERS[::-1], [0], POWERS])), wanted)
+    values, _ = find_values_and_categories(ask, columns, wanted, {})
+    return values
 
 
 def find_categories(ask: Ask, least: Mapping[str, int]) -> dict[str, list[str]]:
     """Return the sorted categories of columns that all clients together have at `least` so many times."""
-    first = dict.fromkeys(least, np.array([0.0, 10.0**DIGITS]))
-    found = _search(ask, first, lambda name, bins: bins.counts >= least[name])
+    _, categories = find_values_and_categories(ask, (), lambda *_: joined([]), least)
+    return categories
+
+
+def find_values_and_categories(
+    ask: Ask, numbers: Sequence[str], wanted: Callable[[str, Bins], Array], least: Mapping[str, int]
+) -> tuple[dict[str, Bins], dict[str, list[str]]]:
+    """Return the results of `find_values` and `find_categories`. Both searches share their sums."""
+
+    def bins_to_divide(name: str, bins: Bins) -> Array:
+        return bins.counts >= least[name] if name in least else wanted(name, bins)
+
+    edges = dict.fromkeys(numbers, np.concatenate([-POWERS[::-1], [0], POWERS]))
+    edges |= dict.fromkeys(least, np.array([0.0, 10.0**DIGITS]))
+    found = _search(ask, edges, bins_to_divide)
+    of_hashes = {name: found.pop(name) for name in least}
+    return found, _spell_categories(ask, of_hashes, least)
+
+
+def _spell_categories(ask: Ask, found: Mapping[str, Bins], least: Mapping[str, int]) -> dict[str, list[str]]:
+    """Ask for the names of the hashes that a search has `found` at `least` so many times."""
     hashes = [
         (name, int(low)) for name, bins in found.items() for low in bins.low[bins.counts >= least[name]]
     ]

@@ -165,6 +165,10 @@ class Recording:
             missed = [line for line in lines if (line.actor, line.text) not in known]
             recorder.file().write(recorder.folder, missed)
 
+    def stop_watching(self) -> None:
+        """End the regular requests for reports, and wait for the last answers. :meth:`finish` must follow."""
+        self._record.stop_watching()
+
     def finish(self, timeout_s: float = 5.0) -> None:
         """Wait for all metrics that were logged until now, and write the report of each actor.
 
@@ -195,9 +199,6 @@ class Recording:
         """Ask for reports, and subscribe to roles that are new. Return all sources of these actors."""
         logged, recorded, sources = list[RoleInstanceID](), list[RoleInstanceID](), []
         reports = self._ask(actors, timeout_s)
-        with_account = [name for name, report in reports.items() if report.get("has_account")]
-        if with_account:
-            self._record.add_accounts(partial(self._fetch_accounts, with_account, timeout_s))
         for name, report in reports.items():
             if self.folder is not None and report["log_remote"] and name not in self._logged:
                 self._logged.add(name)
@@ -218,6 +219,10 @@ class Recording:
         for relationship, members in (("logged", logged), ("recorded", recorded)):
             if members:
                 self.actor.ctx.relationships.add_to_relationship(relationship, *members)
+        # The subscriptions are made in the background meanwhile.
+        with_account = [name for name, report in reports.items() if report.get("has_account")]
+        if with_account:
+            self._record.add_accounts(partial(self._fetch_accounts, with_account, timeout_s))
         return sources
 
     def _fetch_accounts(

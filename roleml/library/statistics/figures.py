@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from roleml.library.analytics.integers import MOMENTS, Array, Ask, Moments, joined, moments, split
-from roleml.library.analytics.search import Bins, Columns, find_values
+from roleml.library.analytics.search import Bins, Columns, find_values_and_categories
 from roleml.library.statistics.options import StatisticsOptions
 
 #: For each column its `kind`, and its `categories` or the `edges` of its histogram. Numbers may be `whole`.
@@ -62,8 +62,16 @@ def tallies(ask: Ask, layout: Layout, *, clip: bool = False) -> dict[str, Tally]
     }
 
 
+def columns_lacking_categories(layout: Layout) -> list[str]:
+    """Return the columns of the kind `category` whose categories have yet to be found."""
+    return [name for name, each in layout.items() if each["kind"] == "category" and "categories" not in each]
+
+
 def exact_figures(ask: Ask, layout: Layout, options: StatisticsOptions) -> dict[str, Figures]:
-    """Return the figures of each column, whose `counts` may be small. Add the edges that `layout` lacks."""
+    """Return the figures of each column, whose `counts` may be small.
+
+    Add the edges and the categories that `layout` lacks.
+    """
 
     def ranks(bins: Bins) -> list[int]:
         size = int(bins.counts.sum())
@@ -74,7 +82,12 @@ def exact_figures(ask: Ask, layout: Layout, options: StatisticsOptions) -> dict[
         return [tail, size - 1 - tail, inner, size - 1 - inner, *around] if size >= options.min_count else []
 
     numbers = [name for name, column in layout.items() if column["kind"] != "category"]
-    found = find_values(ask, numbers, lambda _, bins: bins.holding(ranks(bins)))
+    least = dict.fromkeys(columns_lacking_categories(layout), options.min_count)
+    found, categories = find_values_and_categories(
+        ask, numbers, lambda _, bins: bins.holding(ranks(bins)), least
+    )
+    for name in categories:
+        layout[name]["categories"] = categories[name]
     values = {name: bins.low[bins.holding(ranks(bins))].tolist() for name, bins in found.items()}
     for name, known in values.items():
         low, high = known[:2] or (0, 0)

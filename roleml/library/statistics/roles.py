@@ -20,7 +20,13 @@ from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import by_name, common_kinds, lacking
 from roleml.library.floors import floors
 from roleml.library.statistics.differences import differences
-from roleml.library.statistics.figures import Figures, Layout, exact_figures, tally
+from roleml.library.statistics.figures import (
+    Figures,
+    Layout,
+    columns_lacking_categories,
+    exact_figures,
+    tally,
+)
 from roleml.library.statistics.hiding import hide_clients, hide_groups
 from roleml.library.statistics.noise import deviation_for, noisy_figures
 from roleml.library.statistics.options import StatisticsOptions
@@ -105,6 +111,9 @@ class StatisticsServer(TableServer):
         if options.epsilon is None:
             figures = exact_figures(self.total, layout, options)
         else:
+            least = dict.fromkeys(columns_lacking_categories(layout), options.min_count)
+            for name, categories in find_categories(self.total, least).items():
+                layout[name]["categories"] = categories
             releases = 1 + any("own" in table["share"] for table in tables.values())
             noise = deviation_for(layout, options.epsilon, options.delta, releases)
             unnamed = sum(table.get("min_count", 1) - 1 for table in tables.values())
@@ -138,9 +147,6 @@ class StatisticsServer(TableServer):
             self.require(name in numbers, f"'ranges' has {name!r}, which is not a column of numbers{hint}")
             edges = np.linspace(low, high, self.options.bins + 1)
             layout[name]["edges"] = [float(f"{edge:.15g}") for edge in edges]
-        least = {name: self.options.min_count for name in kinds if name not in numbers}
-        for name, categories in find_categories(self.total, least).items():
-            layout[name]["categories"] = categories
         return layout
 
 

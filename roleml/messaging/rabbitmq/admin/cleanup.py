@@ -170,15 +170,16 @@ def delete_actors(url: BrokerURL, roles: Roles, events: Iterable[tuple[Address, 
     Raises:
         MsgConnectionError: the broker cannot be reached, or refuses.
     """
+    queues = set()
+    for actor, its_roles in roles.items():
+        kinds = (Kind.SERVICE, Kind.TASK)
+        queues |= {topology.inbox_queue(actor), topology.dead_queue(actor)}
+        queues |= {topology.request_queue(actor, role, kind) for role in its_roles for kind in kinds}
+    exchanges = []
+    for source, channel in events:
+        exchanges += [topology.filter_exchange(source, channel), topology.event_exchange(source, channel)]
     with Session(url) as session:
-        for actor, its_roles in roles.items():
-            kinds = (Kind.SERVICE, Kind.TASK)
-            requests = [topology.request_queue(actor, role, kind) for role in its_roles for kind in kinds]
-            for queue in {topology.inbox_queue(actor), topology.dead_queue(actor), *requests}:
-                session.channel.queue_delete(queue)
-        for source, channel in events:
-            session.channel.exchange_delete(topology.filter_exchange(source, channel))
-            session.channel.exchange_delete(topology.event_exchange(source, channel))
+        session.channel.delete_all(queues, exchanges)
 
 
 class Session:

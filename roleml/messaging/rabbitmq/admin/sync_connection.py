@@ -10,8 +10,9 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 import pika
@@ -23,6 +24,7 @@ from pika.spec import Basic
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import CONNECTION_ERRORS, explain, login_refused
 from roleml.messaging.rabbitmq.proxy import Proxy, through_proxy
+from roleml.messaging.rabbitmq.steps import together
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 #: Timeout for a small operation of a tool. After that, the broker counts as blocked.
@@ -152,6 +154,13 @@ class SyncChannel:
             )
 
         return run
+
+    def delete_all(self, queues: Iterable[str], exchanges: Iterable[str]) -> None:
+        """Delete queues and exchanges in one round trip."""
+        operations: list[Callable[..., Any]] = [partial(self._pika.queue_delete, each) for each in queues]
+        operations += [partial(self._pika.exchange_delete, each) for each in exchanges]
+        if operations:
+            self._ask(lambda done: together(*operations)(callback=done))
 
     def basic_get(self, queue: str, auto_ack: bool = False) -> Any:
         """Get a message: its method, properties and body, or three times None."""
