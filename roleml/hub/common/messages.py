@@ -64,6 +64,8 @@ class Activity:
     batches: str = ""
     #: the slow transfers that this process sees, by actor: see `describe_transfers`
     transfers: dict[str, str] = field(default_factory=dict)
+    #: only from the server of a finished run: True if the result lacks no update or test of its sites
+    has_all_sites: bool = False
 
 
 @dataclass(frozen=True)

@@ -257,7 +257,7 @@ class RunProcess:
             self._wait_for(self._configs)
             self._reporter.update(state="running", queue_filter=self._network.queue_filter)
             server.conduct(recording, self._configs)
-        self._reporter.update(without_update=server.sites_without_update())
+        self._reporter.update(**server.participation())
 
     def _censored_warnings(self) -> dict[str, str]:
         """Return the public text of each warning of this process, with the name of its logger."""

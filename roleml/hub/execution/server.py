@@ -43,7 +43,7 @@ from roleml.hub.site_rules.caveats import (
 from roleml.hub.site_rules.proposal import is_class, roles_in
 from roleml.library.analytics.server import TableServer
 from roleml.library.architectures.hierarchy import EdgeAggregator
-from roleml.library.caveats import HIDING_KINDS, Caveat
+from roleml.library.caveats import HIDING_KINDS, Caveat, CaveatKind
 from roleml.library.floors import has_effect
 from roleml.library.prediction.saved import MODEL_FILE
 from roleml.library.recorder.logs import LOGS, LogLine
@@ -222,9 +222,15 @@ class Server(ExitStack):
             warnings=warnings,
         )
 
-    def sites_without_update(self) -> list[str]:
-        """Return the sites that have no update in the model. Call this after the context has ended."""
-        return clients_without_update(Reader(self._folder).read().result.contributions)
+    def participation(self) -> dict[str, Any]:
+        """Return `without_update` and `has_all_sites` of `Activity`, after the context has ended."""
+        result = Reader(self._folder).read().result
+        lacks_updates = len(set(result.contributions.values())) > 1
+        lacks_tests = any(caveat.kind is CaveatKind.SITES_NOT_TESTED for caveat in result.caveats)
+        return {
+            "without_update": clients_without_update(result.contributions),
+            "has_all_sites": self._assignment.waits and not (lacks_updates or lacks_tests),
+        }
 
     def _store_outcome(self, error: object, *_: object) -> None:
         """Write the outcome, if the commands have ended and the stopped actors have saved their elements."""

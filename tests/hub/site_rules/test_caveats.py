@@ -118,6 +118,7 @@ def test_trees_name_the_classes_of_sites_with_different_labels(sites: Sites) -> 
     assert summary["baseline"].endswith("'yes'")
     assert run.notes.texts("note") == [summary["note"]]
     assert seen.activity["without_update"] == []
+    assert seen.activity["has_all_sites"]
 
 
 def test_the_server_tells_the_hub_which_site_has_no_update(
@@ -127,6 +128,7 @@ def test_the_server_tells_the_hub_which_site_has_no_update(
     seen = sites.run(network_run(updates=None, per_round=0.5), {})
     [[trainer]] = filter(None, (entry.participants for entry in RecordReader(seen.folder / RECORD).new()))
     assert seen.activity["without_update"] == [name for name in NAMES if name != trainer.actor_name]
+    assert not seen.activity["has_all_sites"]
 
 
 def write_few_ill_patients(sites: Sites) -> None:
