@@ -156,15 +156,22 @@ class Server:
     def finish(self, timeout_s: float, overtime_s: float = 0.0) -> int:
         """Wait until all delivered requests are answered.
 
-        Returns the number of those that are not, after ``timeout_s`` seconds, or at the deadline of the stop
-        (see `StopDeadline.wait`). If answers are no longer sent, this does not wait, and returns 0.
+        Returns the number of the others, after ``timeout_s`` seconds without progress of an upload, or
+        at the deadline of the stop (see `StopDeadline.wait`). If answers are no longer sent, this does not
+        wait, and returns 0.
         """
         with self._lock:
             finished = self._finished = threading.Event()
             if not self._unanswered or self._silent:
                 return 0
         deadline = Deadline(timeout_s)
-        self._transport.stop_deadline.wait(finished, lambda: deadline.exhausted, overtime_s)
+
+        def gives_up() -> bool:
+            return deadline.exhausted and all(
+                each.idle_s >= timeout_s for each in self._transport.stats().leaving
+            )
+
+        self._transport.stop_deadline.wait(finished, gives_up, overtime_s)
         return self._unanswered if not finished.is_set() else 0
 
     def _serve_in_scope(

@@ -85,9 +85,10 @@ def connected(node: Node, vhost: str) -> list[dict[str, Any]]:
 
 #: Tables with a fixed limit, which grow by design until they are full.
 RINGS = {
+    *("Window._large_arrivals_s", "Window._small_arrivals_s"),  # the times of the last 4 and 64 messages
     # 20,000 messages, requests and tasks each, 1,000 replies, and 1,000 completed transfers
     *(f"Ledger._{kind}" for kind in ("messages", "requests", "finished", "replies")),
-    *("Process._last_events", "Chunks._failed", "Chunks._used", "Outgoing.headers"),
+    *("Process._last_events", "Chunks._failed", "Chunks._used", "LargeEvents._seen", "Outgoing.headers"),
     *("MessageStats._calls", "MessageStats._links"),  # 1,000 kinds of calls, and the bytes of 10,000 links
     # for their return: 10,000 subscribers of a channel, 1,000 sources, and `MOST_MARKS` callees
     *(

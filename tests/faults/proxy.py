@@ -35,9 +35,9 @@ class Proxy:
     `reset` breaks all connections. `cut` also closes each new one at once, and `refuse` does not even accept
     them. `freeze` keeps them but forwards nothing, like a pulled cable. `mend` ends all three.
 
-    `up` leads to the broker, and `down` comes from it. Unlike their rates, `bytes_per_s` limits each connection
-    by itself. With ``small_buffers``, the sockets at both ends hold little, as on a real slow line. Otherwise
-    they take megabytes.
+    `up` leads to the broker, and `down` comes from it. Unlike their rates, `bytes_per_s` limits each
+    connection by itself. With ``small_buffers``, the sockets at both ends hold little, as on a real slow
+    line. Otherwise they take megabytes.
     """
 
     def __init__(self, target_port: int, *, small_buffers: bool = False) -> None:

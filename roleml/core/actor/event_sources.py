@@ -218,7 +218,10 @@ class EventSources:
         prompt, silence = Deadline(PROMPT_AFTER_S), Deadline(ROLL_CALL_S)
         has_prompted = False
         while self._is_awaited(source, prompt.waited_s) and not transport.stop_deadline.exhausted:
-            if silence.exhausted:
+            # A subscription may be behind a payload that began to arrive earlier.
+            if silence.exhausted and not any(
+                each.idle_s < ROLL_CALL_S < each.for_s for each in transport.stats().arriving
+            ):
                 logger.warning(
                     "an actor that follows %s has not subscribed within %.0f s, and may miss its first "
                     "events; `roleml status` shows actors that do not reply",

@@ -286,9 +286,12 @@ class Events:
     def _expect_until(self, inlet: Inlet, stream: int, sequence: int) -> None:
         """After an outage, report the events up to this number that do not arrive."""
         transport = self._mailbox.transport
+        last = inlet.position.last
 
         def check() -> None:
-            if transport.has_broker and transport.stats().arriving:  # they may be behind a large payload
+            if inlet.position.last != last and inlet.position.last < sequence:  # they are still coming
+                self._expect_until(inlet, stream, sequence)
+            elif transport.stats().arriving:  # they may be large, or behind a large payload
                 shared_clock().after(IN_TRANSIT_S, check)
             else:
                 self.losses.report(inlet, inlet.position.give_up_until(stream, sequence))

@@ -1,14 +1,14 @@
 """Bodies of any size, in chunks that every broker accepts.
 
 A body of up to ``WHOLE_BYTES`` travels in its message. `large_bodies` describes the protocol for a larger
-one. Senders `split` it, and on a cluster keep it in `Uploads`. Receivers assemble it in `Chunks`.
+one. Senders `split` it, and receivers assemble it in `Chunks`.
 """
 
 from __future__ import annotations
 
 import mmap
-import threading
 import time
+import uuid
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -20,14 +20,14 @@ from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
-    Lost,
     Note,
     Reference,
+    Resend,
     note_headers,
 )
-from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.redeliveries import Recent
-from roleml.shared.deadline import StopDeadline
+from roleml.messaging.rabbitmq.validation import Incoming
 from roleml.shared.spool import SpoolFile, belongs_on_disk, warn_of_fallback
 
 try:
@@ -36,23 +36,39 @@ except ImportError:  # not every machine has it; the checksums are the same, and
     from zlib import crc32
 
 
-#: RabbitMQ disconnects a receiver that needs more than 30 s for a message. 1 MiB takes 8.4 s at 1 Mbit/s.
-WHOLE_BYTES = CHUNK_BYTES = 1 << 20
+#: RabbitMQ disconnects a receiver that needs more than 30 s for a message. This takes 8.2 s at 256 kbit/s.
+#: It fills two frames of AMQP.
+WHOLE_BYTES = CHUNK_BYTES = 2 * ((128 << 10) - 8)
+#: A cut wastes the chunks that are on their way, and each chunk costs processor time. So a body is divided
+#: into this number of chunks, as far as their size is between `SMALL_CHUNK_BYTES` and `CHUNK_BYTES`.
+USUAL_CHUNKS = 64
+SMALL_CHUNK_BYTES = 64 << 10
 #: From this size on, memory is allocated in huge pages. The first write to it then takes a quarter of the
 #: time.
 HUGE_BYTES = 4 << 20
 #: A transfer fails if no chunk arrives for this time, since its sender must be gone.
 STALLED_S = 120.0
+#: The same for a body in a durable queue. Nothing waits behind it, and its sender may return after an outage.
+ABANDONED_S = 3600.0
+#: The time that a message waits for its body, before a check whether the body can still arrive.
+BODY_MISSING_S = 1.0
 #: The number of finished transfers to remember.
 OVER = 1000
 
 
-def split(body: Body, transfer: str, *, kept: bool = False) -> Iterator[tuple[Chunk, bytes]]:
-    """Yield each chunk with its content. The caller gets a copy of each in turn."""
-    parts = [memoryview(part) for part in body.parts()]
-    total = sum(part.nbytes for part in parts)
-    for number, content in enumerate(_pieces(parts)):
-        yield Chunk(transfer, number, crc32(content), kept, total), content
+def frame_bytes(body: Body) -> int:
+    """Return the size of all chunks of a body."""
+    return sum(memoryview(part).nbytes for part in body.parts())
+
+
+def split(body: Body, transfer: str, *, first: int = 0) -> Iterator[tuple[Chunk, bytes]]:
+    """Yield each chunk from number ``first`` on, with its content. The caller gets a copy of each in turn."""
+    total = frame_bytes(body)
+    chunk_bytes = min(CHUNK_BYTES, max(SMALL_CHUNK_BYTES, total // USUAL_CHUNKS + 1))
+    for number, pieces in enumerate(_pieces([memoryview(part) for part in body.parts()], chunk_bytes)):
+        if number >= first:
+            content = b"".join(pieces)
+            yield Chunk(transfer, number, crc32(content), total=total), content
 
 
 def note_to(actor: str, sender: str, note: Note) -> Outgoing:
@@ -60,9 +76,9 @@ def note_to(actor: str, sender: str, note: Note) -> Outgoing:
     return Outgoing(topology.CALL, topology.process_key(actor), note_headers(sender, note))
 
 
-def _pieces(parts: list[memoryview]) -> Iterator[bytes]:
+def _pieces(parts: list[memoryview], chunk_bytes: int) -> Iterator[list[memoryview]]:
     pieces: list[memoryview] = []
-    room = CHUNK_BYTES
+    room = chunk_bytes
     for part in parts:
         left = part
         while left.nbytes:
@@ -70,10 +86,10 @@ def _pieces(parts: list[memoryview]) -> Iterator[bytes]:
             left = left[room:]
             room -= pieces[-1].nbytes
             if not room:
-                yield b"".join(pieces)
-                pieces, room = [], CHUNK_BYTES
+                yield pieces
+                pieces, room = [], chunk_bytes
     if pieces:
-        yield b"".join(pieces)
+        yield pieces
 
 
 class Assembly:
@@ -149,6 +165,12 @@ class Transfer:
     kept: bool = False
     last_s: float = field(default_factory=time.monotonic)
     gauge: Gauge = field(default_factory=Gauge)
+    #: see `Resend.attempt`; empty until chunks are requested on this connection
+    attempt: str = ""
+    #: the event that its first chunk has announced
+    event: Incoming | None = None
+    #: for a task: whether its caller is connected; None until that is asked
+    has_caller: bool | None = None
 
     def changed(self) -> None:
         """Call the callbacks. They wait again if the body is still incomplete."""
@@ -178,8 +200,20 @@ class Chunks:
         return len(self._transfers)
 
     def arriving(self) -> list[TransferProgress]:
-        """Return the payloads that have arrived in part. Thread-safe."""
-        return [each.gauge.read(each.source, each.data.total) for each in list(self._transfers.values())]
+        """Return the payloads that have arrived in part, unless they are stalled. Thread-safe."""
+        return [
+            each.gauge.read(each.source, each.data.total)
+            for each in list(self._transfers.values())
+            if time.monotonic() - each.last_s <= STALLED_S
+        ]
+
+    def announced_events(self) -> list[Incoming]:
+        """Return the events whose bodies have begun to arrive."""
+        return [each.event for each in self._transfers.values() if each.event is not None]
+
+    def keepers(self) -> set[str]:
+        """Return the actors from which missing chunks could be requested."""
+        return {each.source for each in self._transfers.values() if each.kept}
 
     def add(self, source: str, headers: Mapping[str, Any], content: bytes, tag: int = 0) -> Transfer:
         """Add a chunk to its transfer, and ignore duplicates. Call :meth:`Transfer.changed` afterwards.
@@ -195,10 +229,11 @@ class Chunks:
         if key in self._failed:
             raise TransferError(self._failed[key], [tag])
         if index and key in self._used and key not in self._transfers:
-            return Transfer(source)  # delivered again after a lost connection
+            return Transfer(source, tags=[tag])  # delivered again after a lost connection
         transfer = self._transfers.get(key) or self._begin(key)
         transfer.tags.append(tag)
-        transfer.kept |= chunk.kept
+        transfer.kept |= chunk.kept or chunk.spare
+        transfer.last_s = time.monotonic()
         if index < transfer.next_index or (transfer.kept and index > transfer.next_index):
             return transfer
         if index > transfer.next_index or chunk.crc != crc32(content):
@@ -217,7 +252,6 @@ class Chunks:
             raise TransferError(self._failed[key], transfer.tags) from e
         transfer.next_index += 1
         transfer.gauge.advance(len(content))
-        transfer.last_s = time.monotonic()
         return transfer
 
     def take(self, source: str, headers: Mapping[str, Any]) -> Transfer | None:
@@ -226,7 +260,7 @@ class Chunks:
         Raises:
             TransferError: it will never be complete.
         """
-        transfer_id, size, _ = _reference_in(headers)
+        transfer_id, size, *_ = _reference_in(headers)
         key = (source, transfer_id)
         if key in self._failed:
             raise TransferError(self._failed[key])
@@ -264,23 +298,33 @@ class Chunks:
         if transfer is not None:
             transfer.changed()
 
-    def forget_held(self) -> None:
-        """Drop unacknowledged chunks, since the broker redelivers them on a new channel."""
-        for key, transfer in list(self._transfers.items()):
-            if any(transfer.tags):
-                del self._transfers[key]
+    def discard(self, source: str, headers: Mapping[str, Any]) -> list[int]:
+        """Drop the incomplete body of a message, and return the deliveries of its chunks."""
+        transfer = self._transfers.pop((source, _reference_in(headers).transfer), None)
+        return [] if transfer is None else transfer.tags
 
-    def check_complete(self, source: str, transfer_id: str, size: int) -> int | None:
+    def reconnected(self) -> None:
+        """Continue on a new channel, where the old delivery tags mean other messages."""
+        for transfer in self._transfers.values():
+            transfer.tags = []
+            transfer.attempt = ""
+            transfer.gauge.attempt += 1
+
+    def check_complete(self, source: str, transfer_id: str, size: int) -> Resend | None:
         """Handle a transfer that is incomplete although all sent chunks have arrived.
 
-        Chunks were lost while this process was disconnected. Return the index from which the sender must send
-        them again. If the sender does not keep the body, or is offline, the transfer fails.
+        Chunks were lost while this process was disconnected. Return the request to send them again.
+        If the sender does not keep the body, or is offline, the transfer fails.
         """
         transfer = self._transfers.get((source, transfer_id))
         if transfer is None or not transfer.waiting or len(transfer.data) >= size:
             return None
-        if transfer.kept and time.monotonic() - transfer.last_s < STALLED_S:
-            return transfer.next_index
+        if not transfer.attempt:  # the sender's silence counts from the first request
+            transfer.attempt = uuid.uuid4().hex
+            transfer.last_s = time.monotonic()
+        heard_s = max(each.last_s for each in self._transfers.values() if each.source == source)
+        if transfer.kept and time.monotonic() - heard_s < STALLED_S:
+            return Resend(transfer_id, source, transfer.next_index, transfer.attempt)
         text = f"the body from {source} was sent while this actor was disconnected"
         self.fail(source, transfer_id, text)
         return None
@@ -292,16 +336,16 @@ class Chunks:
     def _uses_here(self, uses: Mapping[str, int] | None) -> int:
         return 1 if uses is None else sum(n for actor, n in uses.items() if actor in self._actors)
 
-    def drop_stalled(self) -> None:
+    def drop_stalled(self, silence_s: float) -> None:
         """Drop transfers without progress, and bodies that are no longer used."""
         now = time.monotonic()
         for key, transfer in list(self._transfers.items()):
-            if transfer.waiting or now - transfer.last_s <= STALLED_S:
+            if transfer.waiting or now - transfer.last_s <= silence_s:
                 continue
             if transfer.kept:  # a task may still need it
                 del self._transfers[key]
             else:
-                self.fail(*key, f"no chunk of a body from {transfer.source} arrived for {STALLED_S:.0f} s")
+                self.fail(*key, f"no chunk of a body from {transfer.source} arrived for {silence_s:.0f} s")
 
 
 def _reference_in(headers: Mapping[str, Any]) -> Reference:
@@ -309,102 +353,3 @@ def _reference_in(headers: Mapping[str, Any]) -> Reference:
     if reference is None:
         raise TransferError("a message has no id or no size of its body")
     return reference
-
-
-#: (receiver of a message, id of its request)
-Use = tuple[str, str]
-
-
-@dataclass(eq=False)
-class Kept:
-    """A body that receivers may request again."""
-
-    owner: str
-    body: Body
-    #: actor -> number of messages to it that use the body
-    uses: Mapping[str, int]
-    #: messages whose receivers still need the body
-    open: set[Use]
-    #: time at which the body is dropped in any case, since its receivers may be gone
-    until_s: float
-    #: the actors to which it is being sent again
-    sending: set[str] = field(default_factory=set)
-
-
-class Uploads:
-    """Large bodies that the actors of this process have sent on a cluster.
-
-    If they are lost with a node, they are sent again. Thread-safe.
-    """
-
-    def __init__(self, publisher: Publisher) -> None:
-        self._publisher = publisher
-        self._lock = threading.Lock()
-        self._kept: dict[str, Kept] = {}
-        self._of: dict[Use, str] = {}
-
-    def __len__(self) -> int:
-        return len(self._kept)
-
-    def keep(
-        self,
-        transfer: str,
-        owner: str,
-        body: Body,
-        uses: Mapping[str, int],
-        open_: Collection[Use],
-        *,
-        task: bool,
-    ) -> None:
-        """Keep a body. Its memory must not change."""
-        now = time.monotonic()
-        until_s = float("inf") if task else now + STALLED_S
-        with self._lock:
-            for old in [name for name, kept in self._kept.items() if kept.until_s < now]:
-                self._forget(old)
-            self._kept[transfer] = Kept(owner, body, uses, set(open_), until_s)
-            self._of.update(dict.fromkeys(open_, transfer))
-
-    def release(self, receiver: str, request_id: str) -> None:
-        """Record that a receiver no longer needs the body of a message. Unknown messages are ignored."""
-        if not self._of:
-            return
-        with self._lock:
-            transfer = self._of.pop((receiver, request_id), None)
-            if transfer is not None:
-                kept = self._kept[transfer]
-                kept.open.discard((receiver, request_id))
-                if not kept.open:
-                    self._forget(transfer)
-
-    def _forget(self, transfer: str) -> None:
-        for use in self._kept.pop(transfer).open:
-            self._of.pop(use, None)
-
-    def send_again(self, transfer: str, owner: str, receiver: str, first: int) -> None:
-        """Send the chunks from index ``first`` on to one receiver, in a new thread.
-
-        If the body is not kept here, tell the receiver.
-        """
-        with self._lock:
-            kept = self._kept.get(transfer)
-            known = kept is not None and kept.owner == owner and receiver in kept.uses
-            if kept is not None and known:
-                if receiver in kept.sending:
-                    return
-                kept.sending.add(receiver)
-        if kept is None or not known:
-            self._publisher.publish(note_to(receiver, owner, Lost(transfer)))
-            return
-        threading.Thread(
-            target=self._send_again, args=(kept, transfer, receiver, first), name="roleml-upload", daemon=True
-        ).start()
-
-    def _send_again(self, kept: Kept, transfer: str, receiver: str, first: int) -> None:
-        key, uses = topology.process_key(receiver), {receiver: kept.uses[receiver]}
-        for chunk, content in split(kept.body, transfer, kept=True):
-            if chunk.number >= first:
-                headers = chunk._replace(uses=uses).headers(kept.owner)
-                self._publisher.publish(Outgoing(topology.CALL, key, headers, content), stop=StopDeadline())
-        with self._lock:
-            kept.sending.discard(receiver)

@@ -21,6 +21,7 @@ from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.errors import PRECONDITION_FAILED, name_taken, reply_code
 from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
+from roleml.messaging.rabbitmq.prefetch import Consumers, Take
 from roleml.messaging.rabbitmq.process import Process
 from roleml.messaging.rabbitmq.redeliveries import Acks
 from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one
@@ -62,6 +63,7 @@ class Consumer:
         # only for the connection's thread
         self._channel: Any = None
         self._acks: Acks
+        self._consumers: Consumers
 
     # any thread
 
@@ -159,16 +161,23 @@ class Consumer:
         with self._lock:
             endpoints, opened, events = dict(self._endpoints), set(self._open), set(self._events)
         on_cluster = self._connection.on_cluster
+        # The default of replicated queues is at most 2,000 unacknowledged messages.
+        widest = MOST_HELD if on_cluster else 0
+        self._consumers = Consumers(channel, self._acks, self._process.line, self._operations, widest)
+        inbox, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
+        has_window = self._process.line.is_unsteady and not on_cluster
+        take = self._prepare(inbox, tag, has_window=has_window)
         if on_cluster:
             yield from self._take_name(admin, again=again)
-            # The default of replicated queues is at most 2,000 unacknowledged messages.
-            yield partial(channel.basic_qos, prefetch_count=MOST_HELD)
         number = yield from topology.declare_inbox(
             admin, me, on_cluster=on_cluster, old=self._operations.old_queues, label=self._connection.label
         )
-        inbox, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
+        if has_window:  # its consumers cannot be exclusive, but still keep an exclusive one out
+            declared = yield partial(admin.queue_declare, inbox, passive=True)
+            if declared.method.consumer_count:
+                raise name_taken(me)
         self._inbound.tasks.expect(tag, number, is_open=OWN_ENDPOINT in opened)
-        yield from self._consume(inbox, tag, exclusive=True)
+        yield from consume(channel, inbox, take, exclusive=not has_window, consumer_tag=tag)
         # A broker without free memory does not answer after this message, so the next step fails with the
         # reason.
         self._process.wills.write(me)
@@ -232,9 +241,10 @@ class Consumer:
 
     # sequences of operations
 
-    def _consume(self, queue: str, tag: str, *, exclusive: bool = False) -> Steps:
-        take = partial(self._inbound.take, self._acks)
-        yield from consume(self._channel, queue, take, exclusive=exclusive, consumer_tag=tag)
+    def _prepare(self, queue: str, tag: str, *, has_window: bool) -> Take:
+        return self._consumers.prepare(
+            queue, tag, partial(self._inbound.take, self._acks), has_window=has_window
+        )
 
     def _consumes(self, tag: str) -> bool:
         """Return true if this queue is consumed already, since all queues were declared again."""
@@ -244,7 +254,7 @@ class Consumer:
         if name in self._endpoints and self._removed.pop(name, None) is not None:
             _, tag = self._queue_and_tag(name, Kind.TASK)
             if self._consumes(tag):  # the new role gets its tasks only when it is open
-                yield partial(self._channel.basic_cancel, tag)
+                yield from self._consumers.cancel(tag)
         yield from topology.bind_endpoint(
             admin,
             self._name,
@@ -258,7 +268,8 @@ class Consumer:
         if endpoint.services and not old.services and name != OWN_ENDPOINT:
             queue, tag = self._queue_and_tag(name, Kind.SERVICE)
             if not self._consumes(tag):
-                yield from self._consume(queue, tag)
+                take = self._prepare(queue, tag, has_window=False)
+                yield from consume(self._channel, queue, take, consumer_tag=tag)
 
     def _consume_tasks(self, admin: pika.channel.Channel, name: str) -> Steps:
         queue, tag = self._queue_and_tag(name, Kind.TASK)
@@ -267,9 +278,12 @@ class Consumer:
             return
         if self._consumes(tag):
             return
+        take = self._prepare(
+            queue, tag, has_window=not self._connection.on_cluster
+        )  # there, it has no chunks
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)
-        yield from self._consume(queue, tag)
+        yield from consume(self._channel, queue, take, consumer_tag=tag)
 
     def _queue_and_tag(self, name: str, kind: Kind) -> tuple[str, str]:
         tag = topology.labelled_tag(topology.consumer_tag(self._name, name, kind), self._connection.label)
@@ -280,7 +294,7 @@ class Consumer:
     ) -> Steps:
         if endpoint.services and name != OWN_ENDPOINT:
             queue, tag = self._queue_and_tag(name, Kind.SERVICE)
-            yield partial(self._channel.basic_cancel, tag)
+            yield from self._consumers.cancel(tag)
             yield partial(admin.queue_delete, queue)
         if endpoint.tasks:
             queue, tag = self._queue_and_tag(name, Kind.TASK)
@@ -290,7 +304,7 @@ class Consumer:
                     yield from self._bind(admin, name, _NOTHING, endpoint)
             else:
                 if was_open:
-                    yield partial(self._channel.basic_cancel, tag)
+                    yield from self._consumers.cancel(tag)
                 # Tasks from an earlier process are kept if the role was never in service. Only classic queues
                 # support conditions for their deletion.
                 if not keep_tasks and (was_open or not self._connection.on_cluster):
@@ -314,6 +328,6 @@ class Consumer:
     def _release_inbox(self, admin: pika.channel.Channel) -> Steps:
         if self._has_own_tasks:
             _, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
-            yield partial(self._channel.basic_cancel, tag)
+            yield from self._consumers.cancel(tag)
         else:
             yield partial(admin.queue_delete, topology.inbox_queue(self._name))

@@ -12,7 +12,7 @@ from functools import partial
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import DecodeError
-from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
+from roleml.messaging.rabbitmq.chunks import BODY_MISSING_S, Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
@@ -27,9 +27,6 @@ from roleml.messaging.rabbitmq.validation import Incoming, Validator
 from roleml.messaging.transport import Receiver
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
-
-#: The time that a request waits for its body, before a check whether the body can still arrive.
-BODY_MISSING_S = 1.0
 
 
 class Handover:

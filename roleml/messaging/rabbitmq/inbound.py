@@ -14,7 +14,7 @@ from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
+from roleml.messaging.rabbitmq.chunks import ABANDONED_S, Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.handover import Handover
@@ -27,7 +27,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
-from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger
+from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
 from roleml.messaging.rabbitmq.tasks import ArrivingTasks
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Receiver
@@ -48,23 +48,25 @@ class Inbound:
         connection: Connection,
         operations: Operations,
         process_chunks: Chunks,
+        line: Line,
     ) -> None:
         """``process_chunks`` has the bodies of service requests to all actors of the process."""
         self._validator = validator
         self._ledger = ledger
+        self._line = line
         self._outbound = outbound
         #: consumer tag -> chunks, since each queue delivers its own copy
         self._chunks: defaultdict[str, Chunks] = defaultdict(Chunks)
         self.handover = Handover(name, validator, ledger, outbound, receiver, connection, process_chunks)
         self.tasks = ArrivingTasks(
-            name, ledger, outbound, self.handover, connection, operations, self._chunks
+            name, ledger, outbound, self.handover, connection, operations, self._chunks, line
         )
         self.redelivered = 0
 
     def reconnected(self) -> None:
         """Prepare for a new channel, on which the broker redelivers all unacknowledged messages."""
         for chunks in self._chunks.values():
-            chunks.forget_held()
+            chunks.reconnected()
 
     def arriving(self) -> list[TransferProgress]:
         """Return the payloads that have arrived in part. Thread-safe."""
@@ -110,10 +112,11 @@ class Inbound:
         chunks, source = self._chunks[method.consumer_tag], headers["from"].partition("/")[0]
         chunk = Chunk.of(headers)
         if chunk is None or chunk.number == 0:
-            chunks.drop_stalled()
+            chunks.drop_stalled(ABANDONED_S)
+        self._line.chunk_bytes += len(body)
         if topology.is_task_key(method.routing_key):
             acks.hold(method.delivery_tag)
-            chunks.add(source, headers, body, method.delivery_tag)
+            self.tasks.settle_chunks(chunks.add(source, headers, body, method.delivery_tag), acks)
         else:
             chunks.add(source, headers, body)
             acks.done(method.delivery_tag)

@@ -37,7 +37,7 @@ from roleml.shared.deadline import CHECK_S, Deadline, StopDeadline
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: A step gets more time if more has arrived meanwhile: its answer may be behind a payload on a slow line.
-DOWNLOAD_BYTES = 256 << 10
+DOWNLOAD_BYTES = 32 << 10
 #: Limit for parallel sequences. More would not be faster, and the number of channels is limited.
 MOST_SEQUENCES = 8
 #: The pause before queues are declared again that the broker has refused.

@@ -6,7 +6,7 @@ import logging
 import threading
 import uuid
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -16,16 +16,18 @@ from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Ki
 from roleml.messaging.filters import Stamps
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES, Uploads, note_to, split
+from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES, frame_bytes, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
 from roleml.messaging.rabbitmq.large_bodies import (
     Note,
     Reference,
+    has_spare,
 )
 from roleml.messaging.rabbitmq.presence import PresenceMonitor, wants_reply
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import SMALL_REPLY_BYTES, Ledger, Outcome
+from roleml.messaging.rabbitmq.uploads import Kept, Uploads
 from roleml.messaging.rabbitmq.validation import Incoming
 from roleml.messaging.transport import Absence, Receiver
 from roleml.shared.deadline import Deadline, StopDeadline
@@ -40,6 +42,8 @@ WORTH_SHARING_BYTES = 16 << 10
 RECEIVERS_BYTES = 96 << 10
 #: After this time in milliseconds, the broker drops a waiting service request. Its caller has failed by then.
 SERVICE_EXPIRATION = "60000"
+#: The dead-letter queue gets this much of the body of a task.
+DEAD_LETTER_BYTES = 1 << 20
 
 
 class _Route(NamedTuple):
@@ -51,6 +55,8 @@ class _Route(NamedTuple):
     headers: Mapping[str, Any]
     #: see `Chunk.uses`
     uses: Mapping[str, int] | None = None
+    #: see `Chunk.event`
+    event: Mapping[str, Any] | None = None
 
 
 class Outbound:
@@ -87,10 +93,9 @@ class Outbound:
         if wants_reply(first):
             self._monitor.expect_replies(messages)
         if ahead:
-            reference = self._upload_for(messages, body).headers()
-            for message in messages:
-                message.headers |= reference
-        self._publish(*messages)
+            self._send_large(messages, body)
+        else:
+            self._publish(*messages)
         if first.kind is Kind.CANCEL:
             for envelope in envelopes:
                 self._uploads.release(envelope.target[0], envelope.id)
@@ -103,12 +108,15 @@ class Outbound:
         """Send an event to all subscribers."""
         exchange = topology.event_exchange(envelope.source, envelope.channel)
         headers = headers_of(envelope) | stamp_headers(stamps)
-        frame = b""
         if body.nbytes <= WHOLE_BYTES:
-            frame = body.to_frame()
-        else:
-            headers |= self._upload(body, [_Route(exchange, "", stamp_headers(stamps))]).headers()
-        self._publish(Outgoing(exchange, "", headers, frame))
+            self._publish(Outgoing(exchange, "", headers, body.to_frame()))
+            return
+        reference = Reference(uuid.uuid4().hex, frame_bytes(body), self._uploads.has_room(body.nbytes))
+        route = _Route(exchange, "", stamp_headers(stamps))
+        if reference.kept:
+            self._uploads.begin(reference.transfer, Kept(self._name, body.nbytes, exchange=exchange))
+            route = route._replace(event=headers | reference.headers())
+        self._upload(body, reference, [route], [Outgoing(exchange, "", headers)])
 
     def requeue(self, task: Incoming, released: Any) -> None:
         """Append a copy of a task to its queue. ``released()`` is called when the broker has stored it."""
@@ -119,7 +127,9 @@ class Outbound:
         """Send a task to the dead-letter queue. ``released()`` is called when the broker has stored it."""
         headers, key = headers_of(envelope) | {"reason": reason}, topology.dead_key(self._name)
         self._publish(
-            Outgoing(topology.CALL, key, headers, frame[:WHOLE_BYTES], persistent=True, on_confirm=released)
+            Outgoing(
+                topology.CALL, key, headers, frame[:DEAD_LETTER_BYTES], persistent=True, on_confirm=released
+            )
         )
 
     def fail(self, request: Envelope, text: str) -> None:
@@ -146,6 +156,10 @@ class Outbound:
         self._monitor.settle(self._name, request_id)
         self._uploads.release(callee, request_id)
 
+    def ask_whether_connected(self, actor: str, take_answer: Callable[[bool], None]) -> None:
+        """Ping an actor. The answer comes in the consuming connection's thread."""
+        self._monitor.ask_for(actor)(callback=take_answer)
+
     def send_note(self, actor: str, note: Note) -> None:
         """Send a note about a large body to the process of an actor."""
         self._publish(note_to(actor, self._name, note))
@@ -171,6 +185,8 @@ class Outbound:
             task = self._ledger.held(request)
             if task is not None:
                 task.replied = True
+                if ahead and has_spare(task.message.headers):  # a cut must not bring its chunks again
+                    self._consuming.post(task.acks.release, task.tags[1:])
                 message.on_confirm = partial(self._consuming.post, self._ledger.finish, request)
             elif not ahead and len(frame) <= SMALL_REPLY_BYTES and self._ledger.is_running(request):
                 message.persistent = False
@@ -205,15 +221,16 @@ class Outbound:
             uploads = [gauge.read(self._name, total) for gauge, total in self._leaving.items()]
         return [each for each in uploads if each.nbytes != each.total]
 
-    def _upload_for(self, messages: Sequence[Outgoing], body: Body) -> Reference:
-        """Send a body to the queues of its messages.
+    def _send_large(self, messages: Sequence[Outgoing], body: Body) -> None:
+        """Send a body to the queues of its messages, and then the messages.
 
         For services, and always on a cluster, the queues of the target processes are used instead.
         """
         envelopes = [message.envelope for message in messages if message.envelope is not None]
-        kind, keeps = envelopes[0].kind, self._consuming.on_cluster
-        if kind is Kind.SERVICE or keeps:
-            uses = Counter(envelope.target[0] for envelope in envelopes)
+        kind, on_cluster = envelopes[0].kind, self._consuming.on_cluster
+        receivers = Counter(envelope.target[0] for envelope in envelopes)
+        if kind is Kind.SERVICE or on_cluster:
+            uses = receivers
             keys = [topology.process_key(actor) for actor in uses]
         else:
             uses, keys = Counter(), [message.key for message in messages]
@@ -222,32 +239,42 @@ class Outbound:
             key, *others = keys[some]
             headers = {"BCC": others} if others else {}
             routes.append(_Route(topology.CALL, key, headers, dict(list(uses.items())[some])))
-        if not keeps:
-            return self._upload(body, routes, persistent=messages[0].persistent)
-        body = body.on_disk().snapshot()
-        reference = self._upload(body, routes, kept=True)
-        open_ = [(envelope.target[0], envelope.id) for envelope in envelopes]
-        self._uploads.keep(reference.transfer, self._name, body, uses, open_, task=kind is Kind.TASK)
-        return reference
+        may_copy = not on_cluster and body.nbytes > WHOLE_BYTES and self._uploads.has_room(body.nbytes)
+        reference = Reference(
+            uuid.uuid4().hex,
+            frame_bytes(body),
+            kept=on_cluster or (may_copy and kind is Kind.SERVICE),
+            spare=may_copy and kind is Kind.TASK,
+        )
+        if reference.kept or reference.spare:
+            open_ = {(envelope.target[0], envelope.id) for envelope in envelopes}
+            kept = Kept(self._name, body.nbytes, receivers, open_, is_task=kind is Kind.TASK)
+            self._uploads.begin(reference.transfer, kept)
+        self._upload(body, reference, routes, messages)
 
     def _upload(
-        self, body: Body, routes: Sequence[_Route], *, persistent: bool = False, kept: bool = False
-    ) -> Reference:
-        """Send a body in chunks."""
-        deadline, size, transfer = Deadline(), 0, uuid.uuid4().hex
-        gauge = Gauge()
-        total = len(routes) * sum(memoryview(part).nbytes for part in body.parts())
+        self, body: Body, reference: Reference, routes: Sequence[_Route], messages: Sequence[Outgoing]
+    ) -> None:
+        """Send a body in chunks, and then its messages. A copy is made last, so that nobody waits for it."""
+        deadline, gauge = Deadline(), Gauge()
+        total = len(routes) * reference.size
+        persistent = messages[0].persistent and not reference.kept
         with self._leaving_lock:
             self._leaving[gauge] = total
-        for chunk, content in split(body, transfer, kept=kept):
+        for chunk, content in split(body, reference.transfer):
             deadline.report(logger, "%s is sending: %s", self._name, gauge.read(self._name, total).describe())
             for route in routes:
-                headers = {**chunk._replace(uses=route.uses).headers(self._name), **route.headers}
+                routed = chunk._replace(
+                    kept=reference.kept, spare=reference.spare, uses=route.uses, event=route.event
+                )
+                headers = {**routed.headers(self._name), **route.headers}
                 self._publish(
                     Outgoing(route.exchange, route.key, headers, content, persistent=persistent, gauge=gauge)
                 )
-            size += len(content)
-        return Reference(transfer, size, kept)
+        for message in messages:
+            message.headers |= reference.headers()
+        self._publish(*messages)
+        self._uploads.keep(reference.transfer, body)
 
 
 def _request_of(message: Outgoing) -> tuple[str, str]:

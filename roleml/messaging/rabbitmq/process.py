@@ -19,28 +19,35 @@ import pika.channel
 import pika.exceptions
 
 from roleml.messaging.codec import Body
-from roleml.messaging.envelope import Envelope
+from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.bindings import Bindings, Subscriptions
-from roleml.messaging.rabbitmq.chunks import STALLED_S, WHOLE_BYTES, Chunks, Uploads, note_to
+from roleml.messaging.rabbitmq.chunks import STALLED_S, WHOLE_BYTES, Chunks, note_to
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
     Check,
+    Chunk,
     Lost,
     Note,
+    Receiving,
     Resend,
     has_transfer,
+    is_kept,
     note_in,
+    without_reference,
 )
+from roleml.messaging.rabbitmq.large_events import LargeEvents
 from roleml.messaging.rabbitmq.operations import Channels, Operations
+from roleml.messaging.rabbitmq.prefetch import Consumers
 from roleml.messaging.rabbitmq.presence import LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
-from roleml.messaging.rabbitmq.redeliveries import Acks, Recent
+from roleml.messaging.rabbitmq.redeliveries import Acks, Line, Recent
 from roleml.messaging.rabbitmq.steps import Steps, at_once, together
+from roleml.messaging.rabbitmq.uploads import Uploads
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver
@@ -91,10 +98,12 @@ class Process:
         #: bodies of large events and service requests
         self.chunks = Chunks(self.receivers)
         #: large bodies that receivers may request again
-        self.uploads = Uploads(self.publisher)
+        self.uploads = Uploads(self.publisher, self.consuming)
         self.validator = Validator(first, identity=url.identity_of(first))
         # below: only in the consuming connection's thread
         self.queue = ""
+        self.line = Line()
+        self._large_events = LargeEvents(self.chunks, self.subscriptions, self.consuming, self._send_check)
         #: those of the actors
         self._members: list[Operations] = []
         #: (source, channel) -> process and number of the last event
@@ -142,6 +151,7 @@ class Process:
         self.operations.connected()
 
     def disconnected(self) -> None:
+        self.line.record_loss()
         self.operations.disconnected()
 
     def attach(self, member: Operations) -> None:
@@ -160,16 +170,16 @@ class Process:
         events, held = yield at_once(self.operations.open_channel, self.operations.open_channel)
         arguments = topology.labelled(topology.process_arguments(), self.consuming.label)
         declare = partial(admin.queue_declare, self.queue, exclusive=True, arguments=arguments)
-        missing_exchange, *_ = yield at_once(
+        acks, tag = Acks(self.consuming, events), topology.labelled_tag("process", self.consuming.label)
+        consumers = Consumers(events, acks, self.line, self.operations, PREFETCH)
+        take = consumers.prepare(self.queue, tag, partial(self._take, acks), has_window=self.line.is_unsteady)
+        missing_exchange, _ = yield at_once(
             self.channels.aside(topology.check_shared_exchanges),
             together(declare, self.wills.declare(admin, wills)),
-            partial(events.basic_qos, prefetch_count=PREFETCH),
         )
         if missing_exchange is not None:
             yield from topology.declare_shared_exchanges(self.channels.aside)
         yield from self.bindings.restore(admin, self.queue)
-        take = partial(self._take, Acks(self.consuming, events))
-        tag = topology.labelled_tag("process", self.consuming.label)
         yield at_once(
             self.wills.consume(admin, held), partial(events.basic_consume, self.queue, take, consumer_tag=tag)
         )
@@ -186,6 +196,9 @@ class Process:
     def queues_lost(self) -> None:
         self.monitor.disconnected()
         self.bindings.disconnected()
+        self.chunks.reconnected()
+        for event in self.chunks.announced_events():
+            self._large_events.deliver(event)
         for member in self._members:
             member.disconnected()
 
@@ -222,7 +235,7 @@ class Process:
                 elif envelope is None:
                     source = headers["from"].partition("/")[0]
                     if has_transfer(headers):
-                        self._take_chunk(source, headers, body)
+                        self._take_chunk(source, delivery, body)
                     else:
                         self._take_note(source, note_in(headers))
                 elif message_id is None or self._is_next(envelope, message_id):
@@ -256,9 +269,15 @@ class Process:
 
     def _take_event(self, event: Incoming) -> None:
         envelope, headers, frame = event
-        if has_transfer(headers):
+        lacks_body = has_transfer(headers)
+        if lacks_body and not is_kept(headers):
             frame = self.chunks.take_complete(envelope.source[0], headers).data.frame()
-        self.subscriptions.deliver(envelope, headers, Body.from_frame(frame))
+            event = Incoming(envelope, without_reference(headers), frame)
+            lacks_body = False
+        if lacks_body or envelope.source[0] in self._large_events.waiting:
+            self._large_events.deliver(event)
+        else:
+            self.subscriptions.deliver(envelope, headers, Body.from_frame(frame))
 
     def _take_presence(self, headers: Mapping[str, Any]) -> None:
         actor, state, boot = (headers.get(key) for key in ("actor", "state", "boot"))
@@ -271,27 +290,50 @@ class Process:
     def _take_note(self, source: str, note: Note | None) -> None:
         match note:
             case Check(transfer, owner, size) if source in self.receivers:
-                missing = self.chunks.check_complete(owner, transfer, size)
-                if missing is not None:
-                    self.publisher.publish(note_to(owner, source, Resend(transfer, owner, missing)))
-            case Resend(transfer, owner, first):
-                self.uploads.send_again(transfer, owner, source, first)
+                request = self.chunks.check_complete(owner, transfer, size)
+                if request is not None:
+                    self.publisher.publish(note_to(owner, source, request))
+            case Resend():
+                self.uploads.send_again(source, note)
+            case Receiving():
+                self.uploads.prolong(source)
             case Lost(transfer):
                 self.chunks.fail(source, transfer, f"{source} no longer has the body")
             case Arrived(request_id):
                 self.uploads.release(source, request_id)
 
-    def _take_chunk(self, source: str, headers: Mapping[str, Any], body: bytes) -> None:
-        self.chunks.add(source, headers, body).changed()
+    def _send_check(self, check: Check) -> None:
+        for actor in list(self.boots)[:1]:
+            self.publisher.publish(note_to(actor, actor, check))
+
+    def _take_chunk(self, source: str, delivery: Delivery, body: bytes) -> None:
+        self.line.chunk_bytes += len(body)
         if not self._watches_chunks:
             self._watches_chunks = True
-            self.consuming.after(STALLED_S, self._drop_stalled)
+            self.consuming.after(STALLED_S / 4, self._review_chunks)
+        transfer = self.chunks.add(source, delivery.headers, body)
+        transfer.event = transfer.event or self._announced_event(delivery)
+        transfer.changed()
 
-    def _drop_stalled(self) -> None:
-        self.chunks.drop_stalled()
+    def _announced_event(self, delivery: Delivery) -> Incoming | None:
+        """Return the event whose headers are in a chunk, after the same checks as for the event itself."""
+        chunk = Chunk.of(delivery.headers)
+        if chunk is None or chunk.event is None:
+            return None
+        envelope = self.validator.check(delivery._replace(headers=chunk.event))
+        if envelope is None or envelope.kind is not Kind.EVENT:
+            raise MalformedError("a chunk announces something other than an event")
+        return Incoming(envelope, chunk.event, b"")
+
+    def _review_chunks(self) -> None:
+        """Drop stalled transfers, and ask the senders of the others to go on keeping their bodies."""
+        self.chunks.drop_stalled(STALLED_S)
+        for owner in self.chunks.keepers():
+            for actor in list(self.boots):
+                self.publisher.publish(note_to(owner, actor, Receiving(owner)))
         self._watches_chunks = len(self.chunks) > 0
         if self._watches_chunks:
-            self.consuming.after(STALLED_S, self._drop_stalled)
+            self.consuming.after(STALLED_S / 4, self._review_chunks)
 
 
 _processes: dict[str, Process] = {}

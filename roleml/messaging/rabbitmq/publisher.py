@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import logging
+import math
 import threading
-from collections.abc import Callable, Iterable
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -16,8 +19,9 @@ import pika.channel
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.progress import Gauge
 from roleml.messaging.rabbitmq.connection import STEP_TIMEOUT_S, Connection, in_connection_thread
+from roleml.messaging.rabbitmq.large_bodies import KIND
 from roleml.messaging.rabbitmq.properties import PropertiesToSend
-from roleml.messaging.rabbitmq.topology import CALL
+from roleml.messaging.rabbitmq.topology import CALL, OWN_ENDPOINT, inbox_key
 from roleml.shared.deadline import CHECK_S, Deadline, StopDeadline
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -29,11 +33,17 @@ WINDOW_BYTES = 16 << 20
 LARGE_BYTES = 32 << 10
 #: The same limit for the number of messages.
 WINDOW_MESSAGES = 20_000
+#: In each direction, large messages are sent ahead for about this time. Small ones wait behind them.
+AHEAD_S = 2.0
+#: After a cut, they are also limited to this share of what a connection carries. The next cut wastes them.
+SHARE_AT_RISK = 1 / 16
+#: The bytes that are sent ahead before anything is known about the line.
+FIRST_AHEAD_BYTES = 128 << 10
 #: The broker may refuse a message because its queue has failed, or is full. It is sent again after this
 #: pause.
 REFUSED_PAUSE_S = 1.0
 MOST_REFUSALS = 10
-#: How long a leaving actor waits for a lost connection.
+#: How long a leaving actor waits for a lost connection, unless that has interrupted an upload.
 RECONNECT_S = 2.0
 
 
@@ -53,7 +63,7 @@ class Outgoing:
     #: called before ``on_confirm`` if no queue takes the message; None if this does not matter
     on_unroutable: Callable[[Outgoing], Any] | None = None
     message_id: str = ""
-    #: whether the publisher has it: nothing that is published later can overtake it
+    #: whether the publisher has it: no later message to its destination can overtake it
     published: bool = False
     #: whether its exchange may vanish at any time; the message then counts as returned
     may_lack_exchange: bool = False
@@ -64,6 +74,8 @@ class Outgoing:
     #: whether the broker has refused it since it was sent last
     refused: bool = False
     refusals: int = 0
+    #: for a large message: when it left the `Pacer`
+    sent_s: float = 0.0
 
     def settle(self) -> None:
         """Call the callbacks, since the broker has handled the message."""
@@ -73,11 +85,80 @@ class Outgoing:
             self.on_confirm()
 
 
+class Pacer:
+    """Large messages that wait until the line has room for them, and those that must not overtake them."""
+
+    def __init__(self) -> None:
+        self.waiting = deque[Outgoing]()
+        self._lanes = Counter[str | None]()
+        #: the unconfirmed bytes on the line, and the amount that the line confirms within `AHEAD_S`
+        self._ahead_bytes = 0
+        self._timely_bytes = FIRST_AHEAD_BYTES
+        self._carried_bytes = 0
+        #: what the last connection had carried, if it was lost during an upload
+        self._bytes_until_cut = math.inf
+
+    def hold(self, message: Outgoing) -> bool:
+        """Keep a message for :meth:`take_due`. Return false if it may leave at once."""
+        lane = _lane_of(message)
+        must_follow = "transfer" in message.headers or (lane is not None and lane in self._lanes)
+        if len(message.body) <= LARGE_BYTES and not must_follow:
+            return False
+        self.waiting.append(message)
+        self._lanes[lane] += 1
+        return True
+
+    def take_due(self) -> Iterator[Outgoing]:
+        """Yield the messages that may leave now. Two chunks always may, so that the line is never idle."""
+        limit = min(self._timely_bytes, SHARE_AT_RISK * max(self._carried_bytes, self._bytes_until_cut))
+        while self.waiting:
+            message = self.waiting[0]
+            if len(message.body) > LARGE_BYTES:
+                if self._ahead_bytes > max(limit, len(message.body)):
+                    return
+                self._ahead_bytes += len(message.body)
+                message.sent_s = time.monotonic()
+            lane = _lane_of(message)
+            self._lanes[lane] -= 1
+            if not self._lanes[lane]:
+                del self._lanes[lane]
+            yield self.waiting.popleft()
+
+    def confirm(self, message: Outgoing) -> None:
+        """Count a large message that the broker has handled, and adapt the limit to its delay."""
+        nbytes = len(message.body)
+        self._ahead_bytes -= nbytes
+        self._carried_bytes += nbytes
+        if time.monotonic() - message.sent_s < AHEAD_S:
+            self._timely_bytes = min(WINDOW_BYTES, self._timely_bytes + nbytes)
+        else:
+            self._timely_bytes = min(self._timely_bytes, self._ahead_bytes)
+
+    def restart(self) -> list[Outgoing]:
+        """Prepare for a new channel. Remove and return the waiting messages."""
+        if self._ahead_bytes:
+            self._bytes_until_cut = self._carried_bytes
+        self._ahead_bytes = self._carried_bytes = 0
+        waiting = list(self.waiting)
+        self.waiting.clear()
+        self._lanes.clear()
+        return waiting
+
+
+def _lane_of(message: Outgoing) -> str | None:
+    """Return a name for the messages that stay in order: all events, or those to one role or one inbox."""
+    if message.headers.get("kind") in (KIND, "ping", "presence"):
+        return None
+    words = message.key.split(".")[:3]
+    return inbox_key(words[1]) if words[2:] == [OWN_ENDPOINT] else ".".join(words)
+
+
 class Publisher:
     """The session on the publishing connection.
 
     Messages leave in the order of :meth:`publish`, and are kept until the broker confirms them. After a lost
     connection, or a refusal, the unconfirmed ones are sent again, in order and under their old message ids.
+    Only a small message for another destination overtakes an upload: see `Pacer`.
     """
 
     def __init__(self, connection: Connection, boot: str, user: str) -> None:
@@ -101,6 +182,7 @@ class Publisher:
         self._unconfirmed: dict[int, Outgoing] = {}
         self._tag = 0
         self._count = 0
+        self._pacer = Pacer()
         #: for each thread that drains: the messages that it waits for
         self._drains: list[tuple[set[Outgoing], threading.Event]] = []
 
@@ -112,28 +194,31 @@ class Publisher:
         Without ``stop``, this never waits. That is for pings and other small notes of the transport itself.
         """
         large = _large_bytes(messages)
-        if large or self._is_full():
+        if large or self._has_too_many():
             with self._room:
                 if stop is not None:
-                    self._wait_for_room(stop)
+                    self._wait_for_room(stop, self._is_full if large else self._has_too_many)
                 self._bytes += large
         self._connection.post(self._publish, *messages)
         for message in messages:
             message.published = True
 
-    def _wait_for_room(self, stop: StopDeadline) -> None:
+    def _wait_for_room(self, stop: StopDeadline, is_full: Callable[[], bool]) -> None:
         if in_connection_thread():  # it makes the room
             return
         deadline = Deadline()
         self._waiting += 1
-        while self._is_full() and not self._stopped and not stop.exhausted:
+        while is_full() and not self._stopped and not stop.exhausted:
             self._room.wait(CHECK_S)
             why = self._connection.blocked or "it has not confirmed earlier ones"
             deadline.report(logger, "waiting until the broker accepts messages: %s", why)
         self._waiting -= 1
 
     def _is_full(self) -> bool:
-        return self._bytes > WINDOW_BYTES or len(self._unconfirmed) + len(self._queue) > WINDOW_MESSAGES
+        return self._bytes > WINDOW_BYTES or self._has_too_many()
+
+    def _has_too_many(self) -> bool:
+        return len(self._unconfirmed) + len(self._queue) + len(self._pacer.waiting) > WINDOW_MESSAGES
 
     def drain(self, stop: StopDeadline) -> bool:
         """Wait until the messages so far are confirmed. Return false if they are not.
@@ -148,7 +233,9 @@ class Publisher:
             nonlocal stalled, confirmed
             if confirmed != self.confirmed_bytes:
                 stalled, confirmed = Deadline(STEP_TIMEOUT_S), self.confirmed_bytes
-            return stalled.exhausted or (not connection.is_open and stalled.waited_s >= RECONNECT_S)
+            return stalled.exhausted or (
+                not connection.is_open and not self._bytes and stalled.waited_s >= RECONNECT_S
+            )
 
         return connection.wait(drained, stop, gives_up)
 
@@ -167,7 +254,7 @@ class Publisher:
         self._channel = self._refusing = None
         for gauge in {each.gauge for each in self._unconfirmed.values() if each.gauge is not None}:
             gauge.attempt += 1
-        self._queue[:0] = self._unconfirmed.values()
+        self._queue[:0] = [*self._unconfirmed.values(), *self._pacer.restart()]
         self._unconfirmed.clear()
         self._tag = 0
 
@@ -204,10 +291,17 @@ class Publisher:
         return bool(returned)
 
     def _publish(self, *messages: Outgoing) -> None:
-        channel = self._channel
+        channel, pacer = self._channel, self._pacer
         if channel is None or not channel.is_open:
             self._queue.extend(messages)
             return
+        for message in messages:
+            if (pacer.waiting or len(message.body) > LARGE_BYTES) and pacer.hold(message):
+                self._send(channel, pacer.take_due())
+            else:
+                self._send(channel, (message,))
+
+    def _send(self, channel: pika.channel.Channel, messages: Iterable[Outgoing]) -> None:
         for message in messages:
             message.returned = message.refused = False
             if not message.message_id:
@@ -246,12 +340,15 @@ class Publisher:
                 message.gauge.advance(len(message.body))
             if len(message.body) > LARGE_BYTES:
                 large += len(message.body)
+                self._pacer.confirm(message)
             if refused:
                 if message.refusals:
                     logger.error("the broker refused a message for %s", message.key)
                 message.returned = message.refused = True
             if message.returned or message.on_confirm is not None:
                 message.settle()
+        if large and self._channel is not None and self._channel.is_open:
+            self._send(self._channel, self._pacer.take_due())
         if large or self._waiting:
             self._make_room(large)
         if self._drains:
@@ -271,7 +368,7 @@ class Publisher:
             self._room.notify_all()
 
     def _begin_drain(self, messages: set[Outgoing], event: threading.Event) -> None:
-        messages.update(self._unconfirmed.values(), self._queue)
+        messages.update(self._unconfirmed.values(), self._pacer.waiting, self._queue)
         if messages:
             self._drains.append((messages, event))
         else:

@@ -16,13 +16,16 @@ the broker has stored its result. The `Ledger` decides about each delivery of a 
 Small replies to other requests are not written to the broker's disk, since this would double the time of a
 call. So a killed broker may lose a confirmed reply. Callers then ask for the outcome of their requests, and
 get the reply again.
+
+A `Window` limits what is on its way from a queue, and would be delivered again if the `Line` broke.
 """
 
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
-from collections.abc import Iterable
+import time
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any
@@ -30,7 +33,7 @@ from typing import Any
 import pika.channel
 
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.publisher import Outgoing
+from roleml.messaging.rabbitmq.publisher import AHEAD_S, LARGE_BYTES, SHARE_AT_RISK, Outgoing
 from roleml.messaging.rabbitmq.validation import Incoming
 
 #: Limits for the recorded messages, requests and tasks, each.
@@ -171,7 +174,8 @@ class Ledger:
         if before is not None:
             held.replied = before.replied
             if before.acks is held.acks:
-                before.acks.release(before.tags)
+                before.acks.release(before.tags[:1])
+                held.tags += before.tags[1:]  # the caller has repeated the message, but not all chunks
         self._tasks[task] = held
 
     def held(self, task: Key) -> Held | None:
@@ -230,6 +234,9 @@ class Acks:
         """Do not acknowledge a message until :meth:`release`."""
         self._held[tag] = True
 
+    def is_held(self, tag: int) -> bool:
+        return tag in self._held
+
     def release(self, tags: Iterable[int]) -> None:
         """Acknowledge held messages at once. Others are ignored."""
         for tag in tags:
@@ -253,3 +260,113 @@ class Acks:
     def _flush_late(self) -> None:
         self._has_timer = False
         self.flush()
+
+
+#: A line counts as steady again after this time without a lost connection.
+STEADY_AFTER_S = 600.0
+#: The first size of a window, in messages, on a steady and on an unsteady line.
+FIRST_WINDOW, FIRST_UNSTEADY_WINDOW = 4, 2
+#: A window that would be larger is opened fully.
+LARGEST_WINDOW = 256
+#: So is one through which this number of small messages has passed in a row, in this time.
+BUSY_MESSAGES, BUSY_S = 64, 30.0
+
+
+class Line:
+    """What a process has learned from the losses of its consuming connection."""
+
+    def __init__(self) -> None:
+        #: the size of the chunks that have arrived on this connection
+        self.chunk_bytes = 0
+        self._earlier_chunk_bytes = 0
+        self._lost_s = -math.inf
+        self._unsteady_until_s = -math.inf
+
+    def record_loss(self) -> None:
+        now = time.monotonic()
+        if self.chunk_bytes or now - self._lost_s < STEADY_AFTER_S:
+            self._unsteady_until_s = now + STEADY_AFTER_S
+        self._lost_s = now
+        self._earlier_chunk_bytes = self.chunk_bytes
+        self.chunk_bytes = 0
+
+    @property
+    def is_unsteady(self) -> bool:
+        """True if it has lately lost a connection that had carried chunks, or two of any kind."""
+        return time.monotonic() < self._unsteady_until_s
+
+    @property
+    def first_window(self) -> int:
+        return FIRST_UNSTEADY_WINDOW if self.is_unsteady else FIRST_WINDOW
+
+    @property
+    def most_bytes_ahead(self) -> float:
+        """The bytes that the next cut may waste."""
+        if not self.is_unsteady:
+            return math.inf
+        return SHARE_AT_RISK * max(self.chunk_bytes, self._earlier_chunk_bytes)
+
+
+class Window:
+    """The number of unacknowledged messages that the broker may send from one queue. It only grows.
+
+    Without it, the broker writes a whole body to the socket at once. On a slow line, all other messages then
+    wait behind that, and the broker hangs up if the socket stays full for 30 s.
+    """
+
+    def __init__(
+        self,
+        size: int,
+        consumer_tag: str,
+        take: Callable[[Any, Any, Any, bytes], None],
+        widen: Callable[[int | None], None],
+        acks: Acks,
+        line: Line,
+    ) -> None:
+        """``widen(number)`` must admit so many more messages, or with None, open the window fully."""
+        self._size = size
+        self._consumer_tag = consumer_tag
+        self._take = take
+        self._widen = widen
+        self._acks = acks
+        self._line = line
+        self._held: list[int] = []
+        self._large_arrivals_s = deque[float](maxlen=FIRST_WINDOW)
+        self._small_arrivals_s = deque[float](maxlen=BUSY_MESSAGES)
+
+    def take(self, channel: Any, method: Any, properties: Any, body: bytes) -> None:
+        """Pass a delivery on, and widen the window if it holds the line up."""
+        method.consumer_tag = self._consumer_tag
+        self._take(channel, method, properties, body)
+        if self._size > LARGEST_WINDOW:
+            return
+        self._acks.flush()
+        self._held = list(filter(self._acks.is_held, (*self._held, method.delivery_tag)))
+        size = self._size
+        if len(body) > LARGE_BYTES:
+            wanted = len(self._held) + self._measure_large(len(body))
+            if wanted >= 2 * size or len(self._held) >= size:
+                size = max(wanted, 2 * size)
+        elif len(self._held) >= size:  # any number of tasks may be running
+            size *= 2 if size <= FIRST_WINDOW else 8
+        elif method.delivery_tag not in self._held and self._measure_small():
+            size = LARGEST_WINDOW + 1
+        if size > self._size:
+            self._widen(None if size > LARGEST_WINDOW else size - self._size)
+            self._size = size
+
+    def _measure_large(self, nbytes: int) -> int:
+        """Record a large message. Return how many of its size should be on their way, or 0 if unknown."""
+        self._small_arrivals_s.clear()
+        arrivals_s = self._large_arrivals_s
+        arrivals_s.append(time.monotonic())
+        if len(arrivals_s) < FIRST_WINDOW:
+            return 0
+        each_s = max(1e-6, (arrivals_s[-1] - arrivals_s[0]) / (len(arrivals_s) - 1))
+        return int(min(AHEAD_S / each_s, self._line.most_bytes_ahead / nbytes))
+
+    def _measure_small(self) -> bool:
+        """Record a small message. Return true if the queue is busy with such."""
+        arrivals_s = self._small_arrivals_s
+        arrivals_s.append(time.monotonic())
+        return len(arrivals_s) == BUSY_MESSAGES and arrivals_s[-1] - arrivals_s[0] < BUSY_S

@@ -110,11 +110,17 @@ class RollCalls:
 
     def _await_broker(self, answered: threading.Event) -> bool:
         """Wait for an answer of the broker. Return false if the broker is lost, full or silent."""
-        deadline = Deadline(ANSWER_S)
-        publishing = self._process.publishing
-        return self._stop.wait(
-            answered, lambda: deadline.exhausted or publishing.blocked or not publishing.is_open
-        )
+        process = self._process
+        silence, moved_bytes = Deadline(ANSWER_S), 0
+
+        def gives_up() -> object:
+            nonlocal silence, moved_bytes
+            nbytes = process.publisher.confirmed_bytes + process.line.chunk_bytes
+            if nbytes != moved_bytes:  # the question or its answer may be behind chunks
+                silence, moved_bytes = Deadline(ANSWER_S), nbytes
+            return silence.exhausted or process.publishing.blocked or not process.publishing.is_open
+
+        return self._stop.wait(answered, gives_up)
 
 
 def _mark_of(source: Address, channel: str, stream: int) -> Binding:

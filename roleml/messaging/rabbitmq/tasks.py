@@ -11,6 +11,10 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
                            the death in its header ``crashes``, and runs the copy.
     the third one dies     The task goes to the dead-letter queue, and its caller gets an error.
 
+The chunks of a large body stay in the queue with their task, unless a second download would be costly: on a
+slow or unsteady line, and during the upload of a large result. The next process then gets the body from the
+caller's spare copy.
+
 A copy is behind the tasks that were sent later. So its header ``requeued`` counts how often this happened,
 and the `Backlog` of the next process restores the order. The `Ledger` of `redeliveries` tells the cases
 apart. All but `give_back` runs in the consuming thread.
@@ -19,30 +23,36 @@ apart. All but `give_back` runs in the consuming thread.
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
-from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.chunks import Chunks, Transfer, TransferError
+from roleml.messaging.rabbitmq.connection import Connection, Timer
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
+    as_kept,
+    has_spare,
     has_transfer,
     is_kept,
 )
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
-from roleml.messaging.rabbitmq.redeliveries import Acks, Decision, Held, Ledger
+from roleml.messaging.rabbitmq.redeliveries import Acks, Decision, Held, Ledger, Line
 from roleml.messaging.rabbitmq.validation import Incoming
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The limit for a count in a header. AMQP could not carry the successor of the largest one.
 MOST_COUNT = 2**62
+#: A download is slow if it is below this rate, 100 Mbit/s, after this time.
+SLOW_BYTES_PER_S, SLOW_AFTER_S = 12.5e6, 0.25
+#: After so many attempts, chunks are acknowledged even without a spare copy. The task might never arrive.
+MOST_FULL_DOWNLOADS = 2
 
 
 class ArrivingTasks:
@@ -57,6 +67,7 @@ class ArrivingTasks:
         connection: Connection,
         operations: Operations,
         chunks: defaultdict[str, Chunks],
+        line: Line,
     ) -> None:
         self._name = name
         self._ledger = ledger
@@ -65,7 +76,26 @@ class ArrivingTasks:
         self._connection = connection
         self._operations = operations
         self._chunks = chunks
+        self._line = line
         self._backlogs: dict[str, Backlog] = {}
+
+    def settle_chunks(self, transfer: Transfer, acks: Acks) -> None:
+        """Acknowledge the chunks of a task that have arrived, unless the broker should keep them."""
+        is_useless = not transfer.next_index  # the beginning was acknowledged earlier
+        relies_on_spare = transfer.kept and (transfer.has_caller or self._line.is_unsteady)
+        if is_useless or relies_on_spare or transfer.gauge.attempt > MOST_FULL_DOWNLOADS:
+            acks.release(transfer.tags)
+            transfer.tags = []
+        elif transfer.kept and transfer.has_caller is None and _is_slow(transfer):
+            transfer.has_caller = False
+            tags = transfer.tags  # a new channel gets another list
+
+            def take_answer(is_connected: bool) -> None:
+                transfer.has_caller = is_connected
+                if is_connected:
+                    acks.release(tags)
+
+            self._outbound.ask_whether_connected(transfer.source, take_answer)
 
     def take(self, task: Incoming, acks: Acks, method: Any) -> None:
         """Handle the delivery of a task."""
@@ -88,13 +118,12 @@ class ArrivingTasks:
         complete = task
         if has_transfer(headers) and not is_kept(headers):
             try:
-                transfer = self._chunks[method.consumer_tag].take_complete(envelope.source[0], headers)
+                complete, chunk_tags = _with_body(task, self._chunks[method.consumer_tag], decision)
             except TransferError as e:
                 self._handover.fail(envelope, e)
                 acks.release([*tags, *e.tags])
                 return
-            complete = task.with_body(transfer.data.frame(), transfer.gauge.seconds)
-            tags = [*tags, *transfer.tags]
+            tags += chunk_tags
         if decision is Decision.DROP:
             acks.release(tags)
         elif decision is Decision.DEAD_LETTER:
@@ -193,6 +222,26 @@ class ArrivingTasks:
             self._handover.deliver(task)
 
 
+def _is_slow(transfer: Transfer) -> bool:
+    return transfer.gauge.seconds > max(SLOW_AFTER_S, len(transfer.data) / SLOW_BYTES_PER_S)
+
+
+def _with_body(task: Incoming, chunks: Chunks, decision: Decision) -> tuple[Incoming, list[int]]:
+    """Return a task with its body, or with a reference to the spare copy, and the deliveries of its chunks.
+
+    Raises:
+        TransferError: the body is damaged, or the task has to run and cannot get it.
+    """
+    source = task.envelope.source[0]
+    transfer = chunks.take(source, task.headers)
+    if transfer is not None:
+        return task.with_body(transfer.data.frame(), transfer.gauge.seconds), transfer.tags
+    tags = chunks.discard(source, task.headers)
+    if decision is Decision.RUN and not has_spare(task.headers):
+        raise TransferError(f"{source} refers to a body that has not arrived", tags)
+    return task._replace(headers=as_kept(task.headers)), tags
+
+
 def _count_in(headers: Mapping[str, Any], name: str) -> int:
     count = headers.get(name, 0)
     if type(count) is not int or not 0 <= count < MOST_COUNT:
@@ -220,6 +269,9 @@ class Backlog:
         self._complete = complete
         self._missing = 0
         self._is_open = False
+        #: the number of messages that it has waited for on each of the last connections
+        self._expected = deque[int](maxlen=MOST_FULL_DOWNLOADS)
+        self._timer: Timer | None = None
         #: how often each task was requeued, and the task
         self._tasks: list[tuple[int, Incoming]] = []
         #: the tasks whose copies have not arrived yet
@@ -227,9 +279,13 @@ class Backlog:
 
     def expect(self, number: int, *, is_open: bool) -> None:
         """Wait for this number of messages."""
+        is_stuck = len(self._expected) == MOST_FULL_DOWNLOADS and number >= max(self._expected)
+        self._expected.append(number)
+        if is_stuck and self._tasks:  # the line breaks too early, until some tasks have left the queue
+            number = 0
         self._missing, self._is_open = number, is_open
         if number:
-            self._connection.after(BACKLOG_STALLED_S, partial(self._look, number))
+            self._look_later()
         self._end_if_complete()
 
     def expect_copy(self, task: Envelope) -> None:
@@ -262,12 +318,18 @@ class Backlog:
         self._tasks = [each for each in self._tasks if each[1].envelope not in same]
         return [task for task in same if task.id != cancellation.id]
 
+    def _look_later(self) -> None:
+        if self._timer is not None:
+            self._connection.forget(self._timer)
+        look = partial(self._look, self._missing)
+        self._timer = self._connection.after(BACKLOG_STALLED_S, look)
+
     def _look(self, missing: int) -> None:
         """Stop waiting if no messages arrive, since they may have been deleted."""
         if self._missing <= 0:
             return
         if self._missing < missing:
-            self._connection.after(BACKLOG_STALLED_S, partial(self._look, self._missing))
+            self._look_later()
         else:
             self._missing = 0
             self._end_if_complete()

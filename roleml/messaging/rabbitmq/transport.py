@@ -82,7 +82,15 @@ class RabbitTransport(Transport):
             name, process.publisher, process.monitor, ledger, receiver, consuming, process.uploads, stop
         )
         self._inbound = Inbound(
-            name, self._validator, ledger, outbound, receiver, consuming, operations, process.chunks
+            name,
+            self._validator,
+            ledger,
+            outbound,
+            receiver,
+            consuming,
+            operations,
+            process.chunks,
+            process.line,
         )
         self._consumer = Consumer(name, process, self._inbound, operations, stop)
         is_provisioned = self._parsed.identity_of(name) is not None
@@ -115,6 +123,7 @@ class RabbitTransport(Transport):
         if not self._drain():
             why = process.publishing.blocked or "no answer in time"
             logger.warning("actor %s leaves before the broker has confirmed its last messages: %s", name, why)
+        process.uploads.release_all(name)
         consumer.stop()
         leave(self._url, name, stop, announced=announced)
 

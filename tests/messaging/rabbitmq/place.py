@@ -9,7 +9,7 @@ from typing import Any, cast
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import Chunks, Uploads
+from roleml.messaging.rabbitmq.chunks import Chunks
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.rabbitmq.inbound import Inbound
@@ -17,7 +17,8 @@ from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
-from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger
+from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
+from roleml.messaging.rabbitmq.uploads import Uploads
 from roleml.messaging.rabbitmq.validation import Validator
 from roleml.messaging.transport import Absence, Presence
 from roleml.shared.deadline import StopDeadline
@@ -42,13 +43,13 @@ class Place:
         self.chunks = Chunks({name})
         connection, publisher = cast(Connection, self), cast(Publisher, self)
         self.monitor = PresenceMonitor(publisher, connection, {name: self}, {name: "boot"})
-        self.uploads = Uploads(publisher)
+        self.uploads = Uploads(publisher, connection)
         self.outbound = Outbound(
             name, publisher, self.monitor, self.ledger, self, connection, self.uploads, StopDeadline()
         )
         self.inbound = Inbound(
             name, Validator(name, identity=None), self.ledger, self.outbound, self, connection,
-            cast(Operations, self), self.chunks,
+            cast(Operations, self), self.chunks, Line(),
         )  # fmt: skip
         self.acks = Acks(connection, cast(Any, self))
         self._tags = 0

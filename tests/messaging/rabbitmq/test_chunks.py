@@ -13,7 +13,6 @@ import pytest
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.rabbitmq import chunks
 from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES, HUGE_BYTES, Assembly, Chunks, TransferError, split
-from tests.messaging.rabbitmq.place import Place
 
 PIECES = [b"a" * HUGE_BYTES, b"b" * 100, b"c" * HUGE_BYTES]
 WHOLE = b"".join(PIECES)
@@ -33,7 +32,7 @@ def test_the_chunks_in_order_are_the_frame() -> None:
     body = Codec().encode(value)
     found = [(chunk.headers("a"), content) for chunk, content in split(body, "t")]
     assert b"".join(chunk for _, chunk in found) == body.to_frame()
-    assert {len(chunk) for _, chunk in found[:-1]} == {CHUNK_BYTES}
+    assert {len(chunk) for _, chunk in found[:-1]} == {chunks.SMALL_CHUNK_BYTES}
     assert [headers["index"] for headers, _ in found] == list(range(len(found)))
     assert [headers.get("total") for headers, _ in found] == [len(body.to_frame())] + [None] * (
         len(found) - 1
@@ -81,7 +80,7 @@ def test_a_body_redelivered_on_another_channel_has_only_the_deliveries_of_that_c
     found = Chunks()
     found.add("a", chunk(0, b"ab"), b"ab", 7)
     found.add("b", chunk(0, b"ab"), b"ab")  # already acknowledged
-    found.forget_held()
+    found.reconnected()
     found.add("a", chunk(0, b"ab"), b"ab", 1)
     transfer = found.take("a", {"transfer": "t", "size": 2})
     assert transfer is not None
@@ -130,25 +129,13 @@ def test_the_last_chunk_may_be_redelivered_after_the_body_was_used() -> None:
     assert len(found) == 0
 
 
-def test_a_stalled_body_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stalled_body_is_dropped() -> None:
     found = Chunks()
     found.add("a", chunk(0, b"ab"), b"ab")
-    found.drop_stalled()
+    found.drop_stalled(chunks.STALLED_S)
     assert len(found) == 1
-    monkeypatch.setattr(chunks, "STALLED_S", -1.0)
-    found.drop_stalled()
+    found.drop_stalled(-1.0)
     assert len(found) == 0
-
-
-@pytest.mark.parametrize("task", [False, True])
-def test_only_the_body_of_a_task_is_kept_beyond_the_time_limit(
-    task: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(chunks, "STALLED_S", -1.0)
-    uploads, body = Place("a").uploads, Codec().encode("large")
-    uploads.keep("old", "a", body, {"b": 1}, [("b", "1")], task=task)
-    uploads.keep("new", "a", body, {"b": 1}, [("b", "2")], task=True)
-    assert len(uploads) == (2 if task else 1)
 
 
 def test_a_kernel_without_huge_pages_sends_and_receives_large_bodies(monkeypatch: pytest.MonkeyPatch) -> None:

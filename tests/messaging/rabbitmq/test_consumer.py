@@ -29,7 +29,7 @@ class Broker:
         self.deleted: list[tuple[str, bool]] = []
         self.consumers, self.is_up = 1, True
         self.process, self.inbound = Mock(queue="q", boots={"a": "1"}), Mock()
-        self.process.consuming.on_cluster = False
+        self.process.consuming.on_cluster = self.process.line.is_unsteady = False
         self.operations = Mock(again=False, leaving=False, old_queues=set())
         self.operations.open_channel = lambda callback: callback(self)
         self.operations.channels.aside = lambda steps: lambda callback: callback(self.run(steps))
@@ -157,8 +157,11 @@ def called(parts: Mock) -> str:
 @pytest.mark.parametrize(
     ("confirms", "steps"),
     [
-        (True, "silence stop drain leave announce drain post release_name give_back drain stop leave"),
-        (False, "silence stop drain leave announce release_name give_back stop leave"),
+        (
+            True,
+            "silence stop drain leave announce drain post release_name give_back drain release_all stop leave",
+        ),
+        (False, "silence stop drain leave announce release_name give_back release_all stop leave"),
     ],
 )
 def test_an_actor_leaves_in_order_and_keeps_its_will_unless_its_end_is_confirmed(

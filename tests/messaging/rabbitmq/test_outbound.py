@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES
+from roleml.messaging.rabbitmq.chunks import SMALL_CHUNK_BYTES
 from roleml.messaging.rabbitmq.outbound import RECEIVERS_BYTES, SPARED_BYTES, _slices
 from roleml.messaging.rabbitmq.publisher import Outgoing
 from tests.messaging.rabbitmq.place import Place
@@ -49,7 +49,7 @@ def test_a_payload_for_many_is_sent_once_or_with_little_overhead(
     chunks = [message for message in sent if message.headers["kind"] == "chunk"]
     requests = [message for message in sent if message.headers["kind"] != "chunk"]
     assert len(requests) == receivers
-    assert len(chunks) <= nbytes // CHUNK_BYTES + 1
+    assert len(chunks) <= nbytes // SMALL_CHUNK_BYTES + 1
     assert all(header_bytes(chunk) <= 200 + 50 * receivers for chunk in chunks)
     if chunks:
         first = [message for message in chunks if message.headers["index"] == 0]

@@ -84,6 +84,7 @@ def with_stand_ins() -> tuple[Process, Mock]:
         name
     ) in "publishing consuming publisher monitor operations bindings subscriptions chunks wills".split():
         setattr(process, name, getattr(parts, name))
+    parts.chunks.announced_events = parts.chunks.keepers = list
     return process, parts
 
 
@@ -136,7 +137,12 @@ def test_the_queues_of_actors_follow_those_of_the_process(
     process.queues_ready()
     assert names(parts) == ["stays.connected", *more]
     process.queues_lost()
-    assert names(parts) == ["monitor.disconnected", "bindings.disconnected", "stays.disconnected"]
+    assert names(parts) == [
+        "monitor.disconnected",
+        "bindings.disconnected",
+        "chunks.reconnected",
+        "stays.disconnected",
+    ]
 
 
 @pytest.mark.parametrize(("nbytes", "flushed"), [(WHOLE_BYTES - 1, 0), (WHOLE_BYTES, 1)])
@@ -165,11 +171,11 @@ def test_one_timer_drops_stalled_chunks_while_there_are_any() -> None:
     process, parts = with_stand_ins()
     parts.chunks.__len__ = Mock(side_effect=[1, 0])
     for _ in range(2):
-        process._take_chunk("you", {}, b"")
+        process._take_chunk("you", Mock(headers={}), b"")
     for _ in range(2):
         parts.consuming.after.call_args.args[1]()
     assert (parts.consuming.after.call_count, parts.chunks.drop_stalled.call_count) == (2, 2)
-    process._take_chunk("you", {}, b"")
+    process._take_chunk("you", Mock(headers={}), b"")
     assert (parts.consuming.after.call_count, parts.chunks.add().changed.call_count) == (3, 3)
 
 

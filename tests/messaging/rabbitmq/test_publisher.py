@@ -167,7 +167,7 @@ def test_a_sender_waits_beyond_the_window(
     monkeypatch.setattr("roleml.shared.deadline.Deadline.report", lambda *_: waits.set())
     for key in "ab":
         broker.publisher.publish(Outgoing("x", key, {}, LARGE), stop=stop)
-    sending = in_thread(broker.publisher.publish, Outgoing("x", "c", {}), stop=stop)
+    sending = in_thread(broker.publisher.publish, Outgoing("x", "c", {}, LARGE), stop=stop)
     assert waits.wait(DEADLINE_S)
     assert broker.sent == ["a", "b"]
     ends = {"confirmation": lambda: broker.answer(ACK, 1), "deadline": lambda: stop.shorten(0)}

@@ -8,8 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from roleml.messaging.codec import Codec
 from roleml.messaging.rabbitmq import chunks as module
-from roleml.messaging.rabbitmq.chunks import STALLED_S, Assembly, Uploads
+from roleml.messaging.rabbitmq import uploads
+from roleml.messaging.rabbitmq.chunks import STALLED_S, Assembly
+from roleml.messaging.rabbitmq.large_bodies import Resend
+from roleml.messaging.rabbitmq.uploads import Kept
+from tests.messaging.rabbitmq.place import Place
 
 
 @pytest.mark.parametrize("total", [None, "4", 3, 4, 9, 2**70])
@@ -27,19 +32,49 @@ def test_a_body_is_complete_whatever_size_its_sender_has_announced(
     )
 
 
-def test_a_body_is_kept_for_all_its_receivers_and_that_of_a_task_without_a_limit(
+def keep(me: Place, name: str, receivers: str, **more: Any) -> None:
+    uses = {(receiver, name) for receiver in receivers}
+    me.uploads.begin(name, Kept("me", 1 << 20, dict.fromkeys(receivers, 1), uses, **more))
+    me.uploads.keep(name, Codec().encode(bytes(200_000)))
+
+
+def test_a_body_is_kept_while_a_receiver_downloads_and_that_of_a_task_until_all_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    clock, uploads = SimpleNamespace(now=5.0), Uploads(Mock())
-    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    clock, me = SimpleNamespace(now=5.0), Place("me")
+    monkeypatch.setattr(uploads, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    keep(me, "task", "ab", is_task=True)
+    keep(me, "silent", "c")
+    keep(me, "slow", "d")
+    sizes = []
+    for downloading in "ddx":
+        clock.now += STALLED_S + 1
+        me.uploads.prolong(downloading)
+        me.wait()
+        sizes.append(len(me.uploads))
+    for receiver in "aab":
+        me.uploads.release(receiver, "task")
+        sizes.append(len(me.uploads))
+    assert sizes == [2, 2, 1, 1, 1, 0]
 
-    def keep(name: str, now: float, *, task: bool = False) -> int:
-        clock.now = now
-        uploads.keep(name, "me", Mock(), {}, [("a", name), ("b", name)], task=task)
-        return len(uploads)
 
-    sizes = [keep("task", 5, task=True), keep("old", 5), keep("x", 5 + STALLED_S), keep("y", 6 + STALLED_S)]
-    for receiver, name in (("a", "old"), ("a", "task"), ("a", "task"), ("b", "task")):
-        uploads.release(receiver, name)
-        sizes.append(len(uploads))
-    assert sizes == [1, 2, 3, 3, 3, 3, 3, 2]
+def test_the_copies_of_a_sender_are_limited() -> None:
+    me = Place("me")
+    for number in range(5):
+        keep(me, f"event {number}", "", exchange="x")
+    assert len(me.uploads) == uploads.KEPT_EVENTS
+    while me.uploads.has_room(1 << 20):
+        keep(me, str(len(me.uploads)), "a")
+    assert len(me.uploads) << 20 == uploads.MEMORY_BYTES
+
+
+def test_chunks_are_sent_again_only_after_a_known_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+    me = Place("me")
+    monkeypatch.setattr(uploads, "threading", Mock(Thread=lambda target, **_: Mock(start=target)))
+    keep(me, "t", "a")
+    for first, attempt in ((1, "first"), (1, "first"), (2, "first"), (3, "second")):
+        me.uploads.send_again("a", Resend("t", "me", first, attempt))
+    me.sent[-1].returned = True
+    me.sent[-1].settle()
+    me.uploads.send_again("a", Resend("t", "me", 3, "second"))
+    assert [message.headers["index"] for message in me.sent] == [1, 2, 3, 3, 3]

@@ -169,7 +169,7 @@ class _Examination:
     def _messages(self) -> Iterator[Finding]:
         sizes = {
             "a small message": 1024,
-            f"a chunk of {CHUNK_BYTES >> 20} MiB": CHUNK_BYTES,
+            f"a chunk of {CHUNK_BYTES / 1024:.0f} KiB": CHUNK_BYTES,
         }
         for what, size in sizes.items():
             try:

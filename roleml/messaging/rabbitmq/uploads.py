@@ -1,0 +1,171 @@
+"""The copies of large bodies that a sender keeps, from which a receiver can get missing chunks."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from roleml.messaging.codec import Body
+from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.chunks import STALLED_S, note_to, split
+from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.large_bodies import Lost, Resend
+from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.shared.deadline import StopDeadline
+from roleml.shared.spool import belongs_on_disk
+
+#: Limits for the copies in memory and in files. Beyond them, only a cluster gets further copies.
+MEMORY_BYTES = 64 << 20
+MOST_FILES = 16
+#: Subscribers do not confirm events. This number of the latest large ones is kept for each channel.
+KEPT_EVENTS = 2
+
+#: (receiver of a message, id of its request)
+Use = tuple[str, str]
+
+
+@dataclass(eq=False)
+class Kept:
+    """A body that receivers may request again."""
+
+    owner: str
+    nbytes: int
+    #: actor -> number of messages to it that use the body
+    uses: Mapping[str, int] = field(default_factory=dict)
+    #: messages whose receivers still need the body
+    open: set[Use] = field(default_factory=set)
+    #: the body of a task is kept until its result; others are dropped if their receivers are silent
+    is_task: bool = False
+    #: the exchange, if it is the body of an event
+    exchange: str = ""
+    #: None during the first upload
+    body: Body | None = None
+    #: the last sign that a receiver needs it
+    needed_s: float = math.inf
+    #: actor -> its latest request, whose chunks are on their way
+    served: dict[str, Resend] = field(default_factory=dict)
+
+    def is_for(self, actor: str) -> bool:
+        """Return true if the actor may get it. Only subscribers know the id of an event's body."""
+        return bool(self.exchange) or actor in self.uses
+
+
+class Uploads:
+    """Large bodies that the actors of this process have sent. Thread-safe."""
+
+    def __init__(self, publisher: Publisher, connection: Connection) -> None:
+        """The thread of the ``connection`` drops the bodies that nobody needs."""
+        self._publisher = publisher
+        self._connection = connection
+        self._lock = threading.Lock()
+        self._kept: dict[str, Kept] = {}
+        self._of: dict[Use, str] = {}
+        self._has_timer = False
+
+    def __len__(self) -> int:
+        return len(self._kept)
+
+    def has_room(self, nbytes: int) -> bool:
+        """Return true if a copy of this size is within the limits."""
+        with self._lock:
+            sizes = [kept.nbytes for kept in self._kept.values()]
+        if belongs_on_disk(nbytes):
+            return sum(map(belongs_on_disk, sizes)) < MOST_FILES
+        return nbytes + sum(size for size in sizes if not belongs_on_disk(size)) <= MEMORY_BYTES
+
+    def begin(self, transfer: str, kept: Kept) -> None:
+        """Record a body that is about to be sent. Requests for it are ignored until :meth:`keep`."""
+        with self._lock:
+            self._kept[transfer] = kept
+            self._of.update(dict.fromkeys(kept.open, transfer))
+            if kept.exchange:
+                events = [name for name, each in self._kept.items() if each.exchange == kept.exchange]
+                for old in events[:-KEPT_EVENTS]:
+                    self._forget(old)
+
+    def keep(self, transfer: str, body: Body) -> None:
+        """Copy a body that has been sent, unless nobody needs it any more."""
+        kept = self._kept.get(transfer)
+        if kept is not None:
+            kept.body = body.on_disk().snapshot()
+            kept.needed_s = time.monotonic()
+            self._connection.post(self._set_timer)
+
+    def prolong(self, receiver: str) -> None:
+        """Go on keeping the bodies for a receiver, which is still downloading."""
+        with self._lock:
+            for kept in self._kept.values():
+                if kept.is_for(receiver):
+                    kept.needed_s = max(kept.needed_s, time.monotonic())
+
+    def release(self, receiver: str, request_id: str) -> None:
+        """Record that a receiver no longer needs the body of a message. Unknown messages are ignored."""
+        if not self._of:
+            return
+        with self._lock:
+            transfer = self._of.pop((receiver, request_id), None)
+            if transfer is not None:
+                kept = self._kept[transfer]
+                kept.open.discard((receiver, request_id))
+                if not kept.open:
+                    self._forget(transfer)
+
+    def release_all(self, owner: str) -> None:
+        """Drop the bodies of an actor that has left."""
+        with self._lock:
+            for transfer in [name for name, kept in self._kept.items() if kept.owner == owner]:
+                self._forget(transfer)
+
+    def _set_timer(self) -> None:
+        if self._kept and not self._has_timer:
+            self._has_timer = True
+            self._connection.after(STALLED_S, self._drop_unneeded)
+
+    def _drop_unneeded(self) -> None:
+        with self._lock:
+            for transfer, kept in list(self._kept.items()):
+                if not kept.is_task and time.monotonic() - kept.needed_s > STALLED_S:
+                    self._forget(transfer)
+        self._has_timer = False
+        self._set_timer()
+
+    def _forget(self, transfer: str) -> None:
+        for use in self._kept.pop(transfer).open:
+            self._of.pop(use, None)
+
+    def send_again(self, receiver: str, request: Resend) -> None:
+        """Send the missing chunks to one receiver, in a new thread, once for each of its attempts.
+
+        If the body is not kept here, tell the receiver.
+        """
+        kept = self._kept.get(request.transfer)
+        if kept is None or kept.owner != request.owner or not kept.is_for(receiver):
+            self._publisher.publish(note_to(receiver, request.owner, Lost(request.transfer)))
+            return
+        with self._lock:
+            served = kept.served.get(receiver)
+            if kept.body is None or (served is not None and served.attempt == request.attempt):
+                return
+            kept.served[receiver] = request
+        send = partial(self._send_again, kept, kept.body, receiver, request)
+        threading.Thread(target=send, name="roleml-upload", daemon=True).start()
+
+    def _send_again(self, kept: Kept, body: Body, receiver: str, request: Resend) -> None:
+        def end_attempt(_: object = None) -> None:
+            with self._lock:
+                if kept.served.get(receiver) is request:
+                    del kept.served[receiver]
+
+        key, uses = topology.process_key(receiver), {receiver: kept.uses.get(receiver, 1)}
+        for chunk, content in split(body, request.transfer, first=request.first):
+            if kept.served.get(receiver) is not request:
+                return
+            headers = chunk._replace(kept=True, uses=uses).headers(kept.owner)
+            message = Outgoing(topology.CALL, key, headers, content, on_unroutable=end_attempt)
+            self._publisher.publish(message, stop=StopDeadline())
+        if not request.attempt:  # the next request of an earlier release may follow a new loss
+            end_attempt()
