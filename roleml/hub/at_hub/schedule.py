@@ -15,7 +15,8 @@ from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.library.conductor.helpers import match_actors
-from roleml.shared.units import ago, counted, size
+from roleml.messaging.progress import TransferProgress
+from roleml.shared.units import ago, counted
 
 #: A site without a check-in for this long is offline, even if it is connected, unless it downloads a run.
 SILENT_S = 45.0
@@ -127,8 +128,8 @@ class _Roster:
     hosts: dict[str, str] | None = None
     #: see `Ticket.left_out`; it is computed together with `hosts`
     left_out: dict[str, list[str]] = field(default_factory=dict)
-    #: the received and the total bytes of each site that needs several pieces for the submission
-    downloads: dict[str, tuple[int, int]] = field(default_factory=dict)
+    #: for each site that needs several pieces for the submission: its progress at the time of a check-in
+    downloads: dict[str, tuple[TransferProgress, float]] = field(default_factory=dict)
 
 
 class Schedule:
@@ -216,7 +217,15 @@ class Schedule:
         ticket.submission_bytes += nbytes
         self.members[name].is_downloading = True
         if offset:
-            self._roster(ticket).downloads[name] = (offset, total)
+            downloads = self._roster(ticket).downloads
+            now = self.members[name].seen  # it checks in before each piece
+            progress = TransferProgress(HUB, offset, total)
+            if name in downloads:
+                before, then = downloads[name]
+                rate = (offset - before.nbytes) / (now - then) if now > then else 0.0
+                is_repeated = offset <= before.nbytes
+                progress = progress._replace(bytes_per_s=rate, attempt=before.attempt + is_repeated)
+            downloads[name] = (progress, now)
             self._has_news = True
 
     def remove(self, name: str) -> None:
@@ -475,8 +484,8 @@ class Schedule:
         reserved |= devices
         downloading = self._sort_machines(roster.due & roster.downloads.keys() & devices)
         if downloading:
-            received, total = min(roster.downloads[name] for name in downloading)
-            return f"it is being sent to {abbreviate_names(downloading)}: {size(received)} of {size(total)}"
+            slowest = min((roster.downloads[name][0] for name in downloading), key=lambda each: each.nbytes)
+            return f"it is being sent to {abbreviate_names(downloading)}: {slowest.describe()}"
         if roster.due - roster.downloads.keys():
             return "the sites are being asked"
         if not all(map(self._has_seen_keys, devices)):

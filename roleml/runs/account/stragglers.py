@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from roleml.library.recorder.accounts import Period
@@ -20,6 +20,9 @@ _TELLING_SHARE = 0.25
 NOTABLE_S = 1.0
 #: Stored times are rounded, so periods that follow each other may overlap by this much.
 _ROUNDING_S = 1e-5
+#: the channels that test a model at a client, and the one that marks a measurement as that of baselines
+_TESTS = {"evaluate", "evaluate-for-sum"}
+_BASELINE = "train-alone"
 
 
 @dataclass
@@ -73,7 +76,7 @@ def stragglers_of(rounds: Sequence[Period]) -> list[Straggler]:
 
 
 def validations_of(account: StoredAccount) -> list[Period]:
-    """Return the measurement at the clients after each sampled round, with the steps of all its calls."""
+    """Return the measurement at the clients after each sampled round, with the steps of its calls."""
     blocks = [each for each in account.samples if each.kind == "work" and each.steps]
     blocks = [each for each in blocks if each.steps[0].phase == MEASURING]
     calls = [each for each in account.samples if each.kind == "call" and each.purpose == MEASUREMENT]
@@ -83,19 +86,31 @@ def validations_of(account: StoredAccount) -> list[Period]:
         block = next((each for each in later if each.source == period.source), None)
         if block is None:
             continue
-        within = [call for call in calls if block.began <= call.began < block.ended]
-        steps = [step for call in within if call.source == block.source for step in call.steps]
-        if steps and steps[0].channel.startswith("evaluate"):  # baselines are measurements too
-            validations[block] = block._replace(steps=tuple(_as_own_wait(each, account) for each in steps))
+        within = [
+            each for each in calls if each.source == block.source and block.began <= each.began < block.ended
+        ]
+        channels = {call.channel for call in within}
+        if channels & _TESTS and _BASELINE not in channels:
+            validations[block] = block._replace(steps=tuple(_awaited_steps(within, account)))
     return list(validations.values())
 
 
-def _as_own_wait(step: Step, account: StoredAccount) -> Step:
-    """Count a queued test as its client's time, if that client may still be busy with a missed round."""
-    times = account.callees.get(step.actor)
-    if step.phase == QUEUED and times is not None and times.unanswered > times.calls / 4:
-        return step._replace(phase=WAITING)
-    return step
+def _awaited_steps(calls: Sequence[Period], account: StoredAccount) -> Iterator[Step]:
+    """Yield the steps of these calls. Of a client's overlapping calls, only the last to end counts."""
+    next_began: dict[str, float] = {}
+    for call in sorted(calls, key=lambda each: -each.ended):
+        actor = actor_of(call.target)
+        if call.ended <= next_began.get(actor, call.ended) + _ROUNDING_S:
+            next_began[actor] = call.began
+            for step in call.steps:
+                is_behind_own_work = step.phase == QUEUED and misses_rounds(account, actor)
+                yield step._replace(phase=WAITING) if is_behind_own_work else step
+
+
+def misses_rounds(account: StoredAccount, actor: str) -> bool:
+    """Return True if the rounds have given up most of their calls of an actor, as with `enough`."""
+    times = account.callees.get(actor)
+    return times is not None and times.unanswered > times.calls / 2
 
 
 def slow_validator(account: StoredAccount) -> Straggler | None:
@@ -105,6 +120,12 @@ def slow_validator(account: StoredAccount) -> Straggler | None:
         return None
     deciders = stragglers_of([period for period in account.rounds if period.sampled])
     return None if deciders and deciders[0].seconds >= validator.seconds else validator
+
+
+def trains_slowest(account: StoredAccount, actor: str) -> bool:
+    """Return True if the rounds wait for an actor's updates, and longer than for those of any other."""
+    deciders = stragglers_of(account.rounds)
+    return bool(deciders) and deciders[0].actor == actor and not misses_rounds(account, actor)
 
 
 def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) -> str:
@@ -117,7 +138,7 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
         return _slowest_callee_line(account, name_of)
     stragglers = stragglers_of(rounds)
     validator = slow_validator(account)
-    if validator is not None and not (stragglers and stragglers[0].actor == validator.actor):
+    if validator is not None and not trains_slowest(account, validator.actor):
         validations = counted(len(validations_of(account)), "validation")
         return f"{name_of(validator.actor)} held up {validator.rounds} of {validations}: {validator.causes}"
     if not stragglers:
@@ -136,7 +157,7 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
         line += f"; for a validation, {validator.causes}"
     callees = account.callees
     late = max(sorted(callees), key=lambda actor: callees[actor].unanswered, default=slowest.actor)
-    if late != slowest.actor and callees[late].unanswered > callees[late].calls / 2:
+    if late != slowest.actor and misses_rounds(account, late):
         calls = counted(callees[late].calls, "call")
         line += f"; {name_of(late)} missed {callees[late].unanswered} of {calls}"
     return line

@@ -1,0 +1,72 @@
+"""The summary names the line or the validation that decides a run, with remedies that fit its options."""
+
+from __future__ import annotations
+
+import pytest
+
+from roleml.library.recorder.accounts import Period
+from roleml.runs.account.advice import speed_advice
+from roleml.runs.account.stored import CalleeTimes, StoredAccount
+from roleml.runs.account.stragglers import slowest_line
+from roleml.shared.accounting.notes import MEASUREMENT, Step
+
+OPTIONS = {"model": "mlp", "architecture": "server"}
+LINE = "the line of north decides the rounds"
+LONGER = "fewer 'rounds' with more 'epochs'"
+
+
+def period(kind, began, step, **fields):
+    return Period(kind, began, step.seconds, (step,), "server/a", f"{step.actor}/b", step.channel, **fields)
+
+
+def rounds_of(step):
+    return [period("round", 100 * number, step, number=number, sampled=True) for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ({}, f"; try 'updates: int8', or {LONGER}"),
+        ({"script": "train.py"}, "; try 'updates: int8'"),
+        ({"updates": "small", "local_steps": 5}, "; try fewer 'rounds' with more 'local_steps'"),
+        (
+            {"updates": "secure-sum"},
+            f"; try '{{secure-sum: {{bits: 32}}}}' in 'updates' if its lower 'limit' suffices, or {LONGER}",
+        ),
+        ({"updates": [{"secure-sum": {"bits": 32}}]}, f"; try {LONGER}"),
+        ({"model": "trees"}, ""),
+        ({"architecture": "mine.Split"}, ""),
+    ],
+)
+def test_the_remedies_for_a_slow_upload_fit_the_run(options, remedy):
+    account = StoredAccount(rounds_of(Step("north", "uploading", 50)))
+    assert speed_advice(account, OPTIONS | options) == LINE + remedy
+
+
+@pytest.mark.parametrize("step", [Step("north", "training", 50), Step("north", "uploading", 0.5)])
+def test_a_quick_line_gets_no_advice(step):
+    assert not speed_advice(StoredAccount(rounds_of(step)), OPTIONS)
+
+
+@pytest.mark.parametrize("decider", [Step("south", "answering", 1), Step("north", "without an answer", 1)])
+@pytest.mark.parametrize(
+    ("phase", "cause", "advice"),
+    [
+        ("downloading", "downloading", f"{LINE}; try 'validate_every: 3', or {LONGER}"),
+        ("queued", "waiting", "the validation waits for north; try 'validate_every: 3'"),
+    ],
+)
+def test_with_a_quorum_the_site_that_holds_up_the_validation_is_named(decider, phase, cause, advice):
+    rounds = rounds_of(decider)
+    calls = [
+        Step("north", "answering", 19, "keep-payload"),
+        Step("south", "answering", 1, "evaluate"),
+        Step("north", phase, 20, "evaluate"),
+    ]
+    samples = []
+    for each in rounds:
+        samples.append(period("work", each.ended, Step("server", "measuring", 20)))
+        samples += [period("call", each.ended, step, purpose=MEASUREMENT) for step in calls]
+    account = StoredAccount(rounds, samples, callees={"north": CalleeTimes(3, 3), "south": CalleeTimes(3)})
+    assert slowest_line(account) == f"north held up 3 of 3 validations: 20 s {cause}"
+    assert speed_advice(account, OPTIONS) == advice
