@@ -31,7 +31,7 @@ QUEUES = [
     ["Basic.Consume"],
     ["Queue.Bind"],
 ]
-ROLES = [["Queue.Bind"], ["Queue.Bind"], ["Basic.Consume"], ["Queue.Declare"], ["Basic.Consume"]]
+ROLES = [["Queue.Bind"], ["Queue.Bind"], ["Basic.Consume"], ["Queue.Declare", "Basic.Qos"], ["Basic.Consume"]]
 START = [*LOGIN, *QUEUES, *ROLES]
 #: The confirmation of the last announcement takes one more.
 STOP = [["Queue.Unbind"] * 2, ["Queue.Delete"], ["Channel.Close"] * 6, ["Connection.Close"] * 2]
@@ -65,8 +65,9 @@ class Lockstep(Proxy):
                     size, frame = decoded
                     await self._take_frame(frame, unread[:size], writer)
                     unread = unread[size:]
-        if writer not in self._held:
-            writer.transport.abort()
+        while writer in self._held and not writer.is_closing():
+            await asyncio.sleep(0.01)
+        writer.transport.abort()
 
     async def _take_frame(self, frame: object, data: bytes, writer: asyncio.StreamWriter) -> None:
         self._held[writer] = self._held.get(writer, b"") + data

@@ -21,12 +21,13 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from roleml.core.actor import rng_state
-from roleml.core.actor.actor import Actor
+from roleml.core.actor.actor import Actor, mailbox_of
 from roleml.core.actor.checkpoints import read_saved_roles
 from roleml.core.actor.native import NATIVE_ROLE_NAME
 from roleml.core.builders.actor import ActorBuilder
 from roleml.core.context import Context
 from roleml.core.logs import logged_warnings
+from roleml.core.role.metrics import METRICS
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.experiments.in_steps import began_in_steps, with_reading_in_steps
 from roleml.hosting.foreground import FAILED, NO_BROKER, describe
@@ -57,6 +58,7 @@ from roleml.hub.site_rules.tracebacks import ERROR_LOG, ErrorLog, SubmittedCode
 from roleml.hub.site_rules.trust import is_trusted
 from roleml.library.floors import floors, impose, pay_with
 from roleml.library.models.sent_weights import provide_weights
+from roleml.library.recorder.logs import CHANNEL as LOG_CHANNEL
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import describe_outage
@@ -224,6 +226,7 @@ class RunProcess:
         )
         try:
             earlier_started.result()
+            in_background(_offer_recorded_events, actor)
             actor.start()
             self._reporter.update(state="running")
             actor.wait()
@@ -327,6 +330,18 @@ class RunProcess:
             role in roles and roles[role]["status"] in ("READY", "PAUSED")
             for role in self._configs[name]["roles"]
         )
+
+
+def _offer_recorded_events(actor: Actor) -> None:
+    """Offer an actor's log and metrics, so that the recorder subscribes in one round trip instead of three.
+
+    If this fails, the subscription offers them, and reports the error.
+    """
+    transport = mailbox_of(actor).transport
+    transport.offer(NATIVE_ROLE_NAME, LOG_CHANNEL)
+    for name, role in actor.roles.items():
+        if METRICS in role.events:
+            transport.offer(name, METRICS)
 
 
 def main(folder: Path) -> NoReturn:

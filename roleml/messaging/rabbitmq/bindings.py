@@ -108,7 +108,7 @@ class Bindings:
         if late:
             self._operations.begin(partial(self._apply, late), lambda error: None)
 
-    def _apply(self, bindings: Collection[Binding], _: pika.channel.Channel) -> Steps:
+    def _apply(self, bindings: Collection[Binding], admin: pika.channel.Channel) -> Steps:
         """Create or delete bindings, according to their current owners.
 
         An event's exchange is not created here, since its source may have left and would never delete it.
@@ -133,9 +133,12 @@ class Bindings:
                     continue
             operation = "queue_bind" if wanted else "queue_unbind"
             arguments = dict(binding.arguments) or None
-            error = yield self._operations.channels.aside(
-                one(operation, self._queue, binding.exchange, binding.key, arguments)
-            )
+            change = one(operation, self._queue, binding.exchange, binding.key, arguments)
+            error = None
+            if binding.exchange == topology.PRESENCE:  # it exists, so the broker leaves the channel open
+                yield from change(admin)
+            else:
+                error = yield self._operations.channels.aside(change)
             if error is not None and reply_code(error) != NOT_FOUND:
                 raise error
             if wanted and error is None:

@@ -115,7 +115,7 @@ class Consumer:
     def offer(self, name: str, channel: str) -> None:
         """Declare the exchanges of an event channel, once."""
         if (name, channel) not in self._events:
-            self._operations.run(topology.declare_event((self._name, name), channel), self._stop)
+            self._operations.run_out_of_turn(topology.declare_event((self._name, name), channel), self._stop)
             with self._lock:
                 self._events.add((name, channel))
 

@@ -296,6 +296,24 @@ class Operations:
             text = f"the broker refused what {self._user} needs: {explain_queue(errors[0])}"
             raise MsgConnectionError(text) from errors[0]
 
+    def run_out_of_turn(self, make_steps: ChannelSteps, stop: StopDeadline) -> None:
+        """Work like :meth:`run`, for a sequence that depends on no other, and so need not wait for any.
+
+        If it fails, :meth:`run` repeats it, which waits for a connection and explains a refusal.
+        """
+        ended = threading.Event()
+        errors: list[BaseException | None] = []
+
+        def done(error: BaseException | None) -> None:
+            errors.append(error)
+            ended.set()
+
+        if self.ready and not self._stopped:
+            self._connection.post(self.channels.run, make_steps, done)
+            self._connection.wait(ended, stop)
+        if errors != [None]:
+            self.run(make_steps, stop)
+
     def run_if_ready(self, make_steps: ChannelSteps, stop: StopDeadline) -> None:
         """Run a sequence and wait for its end, or do nothing if there is no connection."""
         if self.ready:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from roleml.hub.at_user.downloads import RunCopy, fetch
 from roleml.hub.common.messages import RunView
 from roleml.runs.folder import RUN
 from roleml.shared.usage import CommandError
+from tests.actors import DEADLINE_S
 
 VIEW = RunView(1, "alice", "study", "running")
 
@@ -58,6 +60,20 @@ def test_unwanted_and_deleted_files_are_left_out(tmp_path: Path) -> None:
     hub = Hub({RUN: b"{}", "model.npz": b"1", "gone.json": None})
     assert RunCopy(hub, 1, tmp_path, [".json"]).update(VIEW)
     assert [file.name for file in tmp_path.iterdir()] == [RUN]
+
+
+def test_all_files_are_asked_for_before_the_first_one_arrives(tmp_path: Path) -> None:
+    files = {f"{number}.json": b"{}" for number in range(13)}
+    all_asked = threading.Barrier(len(files))
+
+    class DistantHub(Hub):
+        def ask(self, what: str, **args: Any) -> Any:
+            if what == "read-file":
+                all_asked.wait(DEADLINE_S)
+            return super().ask(what, **args)
+
+    RunCopy(DistantHub(files), 1, tmp_path).update(VIEW)
+    assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == files
 
 
 def test_a_file_outside_of_the_folder_is_refused(tmp_path: Path) -> None:

@@ -16,6 +16,9 @@ from roleml.library.analytics.integers import Moments, moments, pack, unpack
 from roleml.library.analytics.search import Columns, find_categories, find_values
 from roleml.library.analytics.server import TableServer
 from roleml.library.analytics.table import by_name, common_kinds, read_columns
+from roleml.library.statistics.figures import exact_figures
+from roleml.library.statistics.options import StatisticsOptions
+from roleml.library.statistics.roles import StatisticsClient
 from tests.actors import at, wait_until
 
 
@@ -159,3 +162,20 @@ def test_a_server_that_waits_accepts_a_sum_of_enough_clients(host: Any, at_least
         assert (total(server), server.changes) == (found, 2)
         with pytest.raises(CallerError, match="another run is in progress"), server.running():
             pass
+
+
+def test_numbers_and_categories_share_their_sums_and_keep_their_figures() -> None:
+    rng = np.random.default_rng(0)
+    table = {"size": rng.normal(size=99), "state": np.array(["ill", "well"] * 49 + ["rare"], object)}
+    questions, asked = StatisticsClient().questions(Columns(table)), []
+
+    def ask(question, _, /, **details):
+        asked.append(question)
+        return questions[question](**details)
+
+    def figures_of(**kinds):
+        return exact_figures(ask, {name: {"kind": kind} for name, kind in kinds.items()}, StatisticsOptions())
+
+    together = figures_of(size="number", state="category")
+    assert (len(asked), together["state"]["counts"]) == (16, [49, 49, 1])
+    assert together == figures_of(size="number") | figures_of(state="category")

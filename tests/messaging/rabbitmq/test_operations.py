@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from pika.exceptions import ChannelClosedByBroker, NoFreeChannels
+from pika.exceptions import ChannelClosedByBroker, NoFreeChannels, StreamLostError
 
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.operations import DOWNLOAD_BYTES, MOST_SEQUENCES, RETRY_S, Channels, Operations
@@ -268,3 +268,27 @@ def test_an_inbox_of_another_type_is_not_replaced_while_it_has_messages() -> Non
     with pytest.raises(MsgConnectionError) as raised:
         line.operations.wait_for_queues()
     assert raised.value.__cause__ is error
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_after_a_reset_the_first_queues_wait_until_the_broker_has_freed_the_name(
+    is_late: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_late:
+        monkeypatch.setattr("roleml.messaging.rabbitmq.operations.FIRST_OUTAGE_S", 0)
+    line = Line()
+    line.operations.connected()
+    assert line.pending == ["queues"]
+    line.is_open = False
+    line.answer("queues", StreamLostError())
+    line.operations.disconnected()
+    line.is_open = True
+    line.operations.connected()
+    line.answer("queues", ChannelClosedByBroker(403, "queue 'q.a.@inbox' in vhost '/' in exclusive use"))
+    if is_late:
+        with pytest.raises(MsgConnectionError, match="'a' is already connected"):
+            line.operations.wait_for_queues()
+    else:
+        line.expire()
+        line.answer("queues")
+        assert line.news[-1] == "ready"
