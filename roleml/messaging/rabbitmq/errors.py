@@ -106,7 +106,9 @@ def name_taken(actor: str) -> MsgConnectionError:
 
 
 def inbox_in_use(error: BaseException) -> bool:
-    """Return true if the broker has refused the consumer of an inbox, which has one already."""
+    """Return true if an actor cannot consume its inbox, which has a consumer already."""
+    if isinstance(error, MsgConnectionError):
+        return name_refused(error)
     return _IN_USE.search(str(error)) is not None
 
 

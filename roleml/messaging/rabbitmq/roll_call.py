@@ -59,6 +59,17 @@ class RollCalls:
         if old is not None and old != new:
             self._process.bindings.remove(self._name, [old], self._stop)
 
+    def look_for_exchange(self) -> None:
+        """Ask early for a permanent exchange, without waiting. That saves the first event a round trip."""
+
+        def take_answer(error: BaseException | None) -> None:
+            if error is None:
+                self._had_exchange = True
+
+        if self._is_provisioned and not self._had_exchange:
+            exchange = topology.waiting_exchange(self._name)
+            self._begin(one("exchange_declare", exchange, passive=True), take_answer)
+
     def is_awaited(self, roll_call: RollCall) -> bool:
         """See `Transport.is_awaited`."""
         if self.has_no_followers:

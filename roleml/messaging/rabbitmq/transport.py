@@ -157,6 +157,7 @@ class RabbitTransport(Transport):
 
     def offer(self, endpoint: str, channel: str) -> None:
         self._consumer.offer(endpoint, channel)
+        self._roll_calls.look_for_exchange()
 
     def publish(self, envelope: Envelope, body: Body, stamps: Stamps | None = None) -> None:
         if self._started:
