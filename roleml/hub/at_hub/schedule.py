@@ -298,7 +298,8 @@ class Schedule:
         """Give an open run its final state, and forget the oldest ended runs beyond `KEPT_RUNS`."""
         ticket.last = self.activity(HUB, ticket)
         ticket.present = len(self.present(ticket))
-        ticket.ended_without = self._absent_hosts(ticket)
+        if not ticket.last.has_all_sites:  # otherwise, a site has left only after its work
+            ticket.ended_without = self._absent_hosts(ticket)
         ticket.state = state
         ticket.reason = reason
         ticket.ended = now

@@ -446,3 +446,11 @@ def test_no_caveat_names_a_site_that_is_not_needed_does_not_fit_or_works_for_oth
     assert fleet.after(RETURN_S) == ["running", "running"]
     assert absences(fleet, of_all) == ["the run began without lab11 (invited, but never joined)"]
     assert absences(fleet, of_one) == []
+
+
+def test_a_site_that_leaves_after_all_its_work_causes_no_caveat(fleet: Fleet) -> None:
+    ticket = fleet.add()
+    fleet.after()
+    fleet.leave("lab1")
+    fleet.tell(HUB, parts={ticket.token: Activity("finished", has_all_sites=True)})
+    assert (fleet.after(), absences(fleet, ticket)) == (["finished"], [])
