@@ -145,8 +145,9 @@ def test_an_actor_is_not_connected_while_its_line_is_cut(far_url: str, line: Pro
     assert not actor.is_connected()
 
 
-def test_each_message_passes_a_line_of_one_megabit_well_within_the_timeout_of_the_broker() -> None:
-    assert max(chunks.CHUNK_BYTES, chunks.WHOLE_BYTES) * 8 / 1e6 < 30 / 3
+def test_each_message_passes_a_line_of_256_kilobits_well_within_the_timeout_of_the_broker() -> None:
+    assert max(chunks.CHUNK_BYTES, chunks.WHOLE_BYTES) * 8 / 256e3 < 30 / 3
+    assert chunks.FAST_CHUNK_BYTES * 8 / 256e3 < 30
 
 
 def test_steps_do_not_time_out_behind_a_payload_on_a_slow_line(

@@ -12,9 +12,10 @@ import pytest
 import roleml.essentials as rml
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq import handover, large_events, presence, uploads
+from roleml.messaging.rabbitmq import chunks, handover, large_events, presence, uploads
 from roleml.messaging.rabbitmq.process import process_of
 from tests.actors import DEADLINE_S, Actors, at, wait_until
+from tests.broker.test_replicated import twice
 from tests.faults.proxy import Proxy
 from tests.messaging.transport_contract import Peer
 
@@ -147,6 +148,34 @@ def test_a_service_request_arrives_once_over_a_breaking_line(
     near.call(FAR, "put", payloads={"model": MODEL * 2})
     assert far.models == [MODEL * 2]
     assert len(process_of(broker_url).uploads) == 0
+
+
+@pytest.mark.parametrize("kind", [Kind.SERVICE, Kind.TASK])
+def test_a_huge_body_arrives_if_a_fast_line_begins_to_break(
+    line: Proxy, connect: Connect, broker_url: str, far_url: str, kind: Kind, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunks, "SLOW_AFTER_S", DEADLINE_S)
+    near, far, sender = connect("near", broker_url), connect("far", far_url), process_of(broker_url).uploads
+    near.send("far/role.ask", content=MODEL * 9, kind=Kind.SERVICE)
+    far.inbox.next()
+    wait_until(lambda: sender.are_fast(["far"]))
+    line.down.reset_after_bytes = 8 * MB
+    near.send("far/role.work" if kind is Kind.TASK else "far/role.ask", content=MODEL * 9, kind=kind, id="2")
+    assert far.inbox.next()[1] == MODEL * 9
+    wait_until(lambda: not sender.are_fast(["far"]))
+
+
+@pytest.mark.broker
+def test_tasks_and_results_get_further_with_the_replicated_queues_of_a_cluster(
+    line: Proxy, actors: Actors, broker_url: str, far_url: str
+) -> None:
+    near, far = Store(), Store()
+    actors.start("near", {"store": near}, broker=twice(broker_url))
+    actors.start("far", {"store": far}, broker=twice(far_url))
+    line.down.bytes_per_s, line.down.reset_after_bytes = 3 * MB, 1_500_000
+    assert train(near).result(DEADLINE_S) == MODEL
+    assert far.call_task(NEAR, "train", payloads={"model": MODEL}).result(DEADLINE_S) == MODEL
+    assert line.down.nbytes < 1.25 * 2 * len(MODEL)
 
 
 def test_an_interrupted_event_arrives_before_later_ones(line: Proxy, stores: tuple[Store, Store]) -> None:

@@ -43,6 +43,10 @@ WHOLE_BYTES = CHUNK_BYTES = 2 * ((128 << 10) - 8)
 #: into this number of chunks, as far as their size is between `SMALL_CHUNK_BYTES` and `CHUNK_BYTES`.
 USUAL_CHUNKS = 64
 SMALL_CHUNK_BYTES = 64 << 10
+#: Bodies above the first size go to receivers on fast lines in larger chunks. They still pass 256 kbit/s.
+FAST_FROM_BYTES, FAST_CHUNK_BYTES = USUAL_CHUNKS * CHUNK_BYTES, 3 * CHUNK_BYTES
+#: A download is slow if it is below this rate, 100 Mbit/s, after this time.
+SLOW_BYTES_PER_S, SLOW_AFTER_S = 12.5e6, 0.25
 #: From this size on, memory is allocated in huge pages. The first write to it then takes a quarter of the
 #: time.
 HUGE_BYTES = 4 << 20
@@ -61,10 +65,13 @@ def frame_bytes(body: Body) -> int:
     return sum(memoryview(part).nbytes for part in body.parts())
 
 
-def split(body: Body, transfer: str, *, first: int = 0) -> Iterator[tuple[Chunk, bytes]]:
+def split(
+    body: Body, transfer: str, *, first: int = 0, is_fast: bool = False
+) -> Iterator[tuple[Chunk, bytes]]:
     """Yield each chunk from number ``first`` on, with its content. The caller gets a copy of each in turn."""
     total = frame_bytes(body)
-    chunk_bytes = min(CHUNK_BYTES, max(SMALL_CHUNK_BYTES, total // USUAL_CHUNKS + 1))
+    usual_bytes = min(CHUNK_BYTES, max(SMALL_CHUNK_BYTES, total // USUAL_CHUNKS + 1))
+    chunk_bytes = FAST_CHUNK_BYTES if is_fast else usual_bytes
     for number, pieces in enumerate(_pieces([memoryview(part) for part in body.parts()], chunk_bytes)):
         if number >= first:
             content = b"".join(pieces)
@@ -171,6 +178,10 @@ class Transfer:
     event: Incoming | None = None
     #: for a task: whether its caller is connected; None until that is asked
     has_caller: bool | None = None
+
+    @property
+    def is_slow(self) -> bool:
+        return self.gauge.seconds > max(SLOW_AFTER_S, len(self.data) / SLOW_BYTES_PER_S)
 
     def changed(self) -> None:
         """Call the callbacks. They wait again if the body is still incomplete."""

@@ -12,12 +12,13 @@ from functools import partial
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import DecodeError
-from roleml.messaging.rabbitmq.chunks import BODY_MISSING_S, Chunks, TransferError
+from roleml.messaging.rabbitmq.chunks import BODY_MISSING_S, FAST_FROM_BYTES, Chunks, Transfer, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
     Check,
     Reference,
+    Speed,
     has_transfer,
 )
 from roleml.messaging.rabbitmq.outbound import Outbound
@@ -79,6 +80,13 @@ class Handover:
         else:
             self._receiver.deliver(message.envelope, body)
 
+    def attach_body(self, message: Incoming, transfer: Transfer) -> Incoming:
+        """Return a message with its complete body. The sender of a huge one learns how it has travelled."""
+        if len(transfer.data) > FAST_FROM_BYTES:
+            is_fast = transfer.gauge.attempt == 1 and not transfer.is_slow
+            self._outbound.send_note(transfer.source, Speed(is_fast))
+        return message.with_body(transfer.data.frame(), transfer.gauge.seconds)
+
     def fail(self, envelope: Envelope, error: DecodeError) -> None:
         """Report a missing or damaged body to the side that waits for an answer."""
         self.reject(envelope.source[0], error)
@@ -115,7 +123,7 @@ class Handover:
                 waiting.popleft()
                 if transfer.kept and envelope.kind is not Kind.TASK:
                     self._outbound.send_note(source, Arrived(envelope.id))
-                self.deliver_now(message.with_body(transfer.data.frame(), transfer.gauge.seconds))
+                self.deliver_now(self.attach_body(message, transfer))
             else:
                 waiting.popleft()
                 self.deliver_now(message)

@@ -150,7 +150,7 @@ class Inbound:
         except TransferError as e:
             self.handover.fail(message.envelope, e)
         else:
-            self.handover.deliver_now(message.with_body(transfer.data.frame(), transfer.gauge.seconds))
+            self.handover.deliver_now(self.handover.attach_body(message, transfer))
 
     def _answer_question(self, envelope: Envelope, body: bytes) -> None:
         """Send a caller the outcomes of its requests."""

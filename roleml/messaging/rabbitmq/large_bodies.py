@@ -164,7 +164,13 @@ class Arrived(NamedTuple):
     request_id: str
 
 
-Note = Check | Resend | Receiving | Lost | Arrived
+class Speed(NamedTuple):
+    """A receiver's note whether a huge body has arrived quickly. The next ones then need fewer precautions."""
+
+    is_fast: bool
+
+
+Note = Speed | Check | Resend | Receiving | Lost | Arrived
 
 #: note -> the header and the type of each of its fields. The first header identifies the note.
 _NOTES: dict[type[Note], dict[str, type]] = {
@@ -173,6 +179,7 @@ _NOTES: dict[type[Note], dict[str, type]] = {
     Receiving: {"receiving": str},
     Lost: {"lost": str},
     Arrived: {"arrived": str},
+    Speed: {"fast": bool},
 }
 #: the values of headers that may be missing
 _OPTIONAL = {"attempt": ""}

@@ -16,7 +16,7 @@ from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Ki
 from roleml.messaging.filters import Stamps
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import WHOLE_BYTES, frame_bytes, note_to, split
+from roleml.messaging.rabbitmq.chunks import FAST_FROM_BYTES, WHOLE_BYTES, frame_bytes, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -239,21 +239,28 @@ class Outbound:
             key, *others = keys[some]
             headers = {"BCC": others} if others else {}
             routes.append(_Route(topology.CALL, key, headers, dict(list(uses.items())[some])))
+        is_fast = body.nbytes > FAST_FROM_BYTES and self._uploads.are_fast(receivers)
         may_copy = not on_cluster and body.nbytes > WHOLE_BYTES and self._uploads.has_room(body.nbytes)
         reference = Reference(
             uuid.uuid4().hex,
             frame_bytes(body),
             kept=on_cluster or (may_copy and kind is Kind.SERVICE),
-            spare=may_copy and kind is Kind.TASK,
+            spare=may_copy and kind is Kind.TASK and not is_fast,
         )
         if reference.kept or reference.spare:
             open_ = {(envelope.target[0], envelope.id) for envelope in envelopes}
-            kept = Kept(self._name, body.nbytes, receivers, open_, is_task=kind is Kind.TASK)
+            kept = Kept(self._name, body.nbytes, receivers, open_, is_task=kind is Kind.TASK, is_fast=is_fast)
             self._uploads.begin(reference.transfer, kept)
-        self._upload(body, reference, routes, messages)
+        self._upload(body, reference, routes, messages, is_fast=is_fast)
 
     def _upload(
-        self, body: Body, reference: Reference, routes: Sequence[_Route], messages: Sequence[Outgoing]
+        self,
+        body: Body,
+        reference: Reference,
+        routes: Sequence[_Route],
+        messages: Sequence[Outgoing],
+        *,
+        is_fast: bool = False,
     ) -> None:
         """Send a body in chunks, and then its messages. A copy is made last, so that nobody waits for it."""
         deadline, gauge = Deadline(), Gauge()
@@ -261,7 +268,7 @@ class Outbound:
         persistent = messages[0].persistent and not reference.kept
         with self._leaving_lock:
             self._leaving[gauge] = total
-        for chunk, content in split(body, reference.transfer):
+        for chunk, content in split(body, reference.transfer, is_fast=is_fast):
             deadline.report(logger, "%s is sending: %s", self._name, gauge.read(self._name, total).describe())
             for route in routes:
                 routed = chunk._replace(

@@ -35,6 +35,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
     Note,
     Receiving,
     Resend,
+    Speed,
     has_transfer,
     is_kept,
     note_in,
@@ -297,6 +298,8 @@ class Process:
                 self.uploads.send_again(source, note)
             case Receiving():
                 self.uploads.prolong(source)
+            case Speed(is_fast):
+                self.uploads.record_speed(source, is_fast=is_fast)
             case Lost(transfer):
                 self.chunks.fail(source, transfer, f"{source} no longer has the body")
             case Arrived(request_id):

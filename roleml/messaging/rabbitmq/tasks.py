@@ -49,8 +49,6 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The limit for a count in a header. AMQP could not carry the successor of the largest one.
 MOST_COUNT = 2**62
-#: A download is slow if it is below this rate, 100 Mbit/s, after this time.
-SLOW_BYTES_PER_S, SLOW_AFTER_S = 12.5e6, 0.25
 #: After so many attempts, chunks are acknowledged even without a spare copy. The task might never arrive.
 MOST_FULL_DOWNLOADS = 2
 
@@ -86,7 +84,7 @@ class ArrivingTasks:
         if is_useless or relies_on_spare or transfer.gauge.attempt > MOST_FULL_DOWNLOADS:
             acks.release(transfer.tags)
             transfer.tags = []
-        elif transfer.kept and transfer.has_caller is None and _is_slow(transfer):
+        elif transfer.kept and transfer.has_caller is None and transfer.is_slow:
             transfer.has_caller = False
             tags = transfer.tags  # a new channel gets another list
 
@@ -118,7 +116,7 @@ class ArrivingTasks:
         complete = task
         if has_transfer(headers) and not is_kept(headers):
             try:
-                complete, chunk_tags = _with_body(task, self._chunks[method.consumer_tag], decision)
+                complete, chunk_tags = self._with_body(task, self._chunks[method.consumer_tag], decision)
             except TransferError as e:
                 self._handover.fail(envelope, e)
                 acks.release([*tags, *e.tags])
@@ -134,6 +132,21 @@ class ArrivingTasks:
                 backlog.add(complete, requeued)
             elif decision is Decision.RUN:
                 self._handover.deliver(complete)
+
+    def _with_body(self, task: Incoming, chunks: Chunks, decision: Decision) -> tuple[Incoming, list[int]]:
+        """Return a task with its body or a reference to the spare copy, and the deliveries of its chunks.
+
+        Raises:
+            TransferError: the body is damaged, or the task has to run and cannot get it.
+        """
+        source = task.envelope.source[0]
+        transfer = chunks.take(source, task.headers)
+        if transfer is not None:
+            return self._handover.attach_body(task, transfer), transfer.tags
+        tags = chunks.discard(source, task.headers)
+        if decision is Decision.RUN and not has_spare(task.headers):
+            raise TransferError(f"{source} refers to a body that has not arrived", tags)
+        return task._replace(headers=as_kept(task.headers)), tags
 
     def cancel(self, cancellation: Incoming, acks: Acks, method: Any) -> None:
         """Handle the delivery of a cancellation."""
@@ -220,26 +233,6 @@ class ArrivingTasks:
         backlog = self._backlogs.pop(consumer_tag)
         for task in backlog.in_order():
             self._handover.deliver(task)
-
-
-def _is_slow(transfer: Transfer) -> bool:
-    return transfer.gauge.seconds > max(SLOW_AFTER_S, len(transfer.data) / SLOW_BYTES_PER_S)
-
-
-def _with_body(task: Incoming, chunks: Chunks, decision: Decision) -> tuple[Incoming, list[int]]:
-    """Return a task with its body, or with a reference to the spare copy, and the deliveries of its chunks.
-
-    Raises:
-        TransferError: the body is damaged, or the task has to run and cannot get it.
-    """
-    source = task.envelope.source[0]
-    transfer = chunks.take(source, task.headers)
-    if transfer is not None:
-        return task.with_body(transfer.data.frame(), transfer.gauge.seconds), transfer.tags
-    tags = chunks.discard(source, task.headers)
-    if decision is Decision.RUN and not has_spare(task.headers):
-        raise TransferError(f"{source} refers to a body that has not arrived", tags)
-    return task._replace(headers=as_kept(task.headers)), tags
 
 
 def _count_in(headers: Mapping[str, Any], name: str) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -15,6 +15,7 @@ from roleml.messaging.rabbitmq.chunks import STALLED_S, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.large_bodies import Lost, Resend
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.shared.deadline import StopDeadline
 from roleml.shared.spool import belongs_on_disk
 
@@ -23,6 +24,10 @@ MEMORY_BYTES = 64 << 20
 MOST_FILES = 16
 #: Subscribers do not confirm events. This number of the latest large ones is kept for each channel.
 KEPT_EVENTS = 2
+#: A receiver's line counts as fast for this time after its `Speed` note.
+FAST_FOR_S = 600.0
+#: Such receivers usually have a body within this time after its upload, which saves the copy.
+ARRIVAL_S = 0.25
 
 #: (receiver of a message, id of its request)
 Use = tuple[str, str]
@@ -42,6 +47,9 @@ class Kept:
     is_task: bool = False
     #: the exchange, if it is the body of an event
     exchange: str = ""
+    #: whether all receivers have fast lines
+    is_fast: bool = False
+    dropped: threading.Event = field(default_factory=threading.Event)
     #: None during the first upload
     body: Body | None = None
     #: the last sign that a receiver needs it
@@ -64,10 +72,18 @@ class Uploads:
         self._lock = threading.Lock()
         self._kept: dict[str, Kept] = {}
         self._of: dict[Use, str] = {}
+        self._fast_until_s = Recent()
         self._has_timer = False
 
     def __len__(self) -> int:
         return len(self._kept)
+
+    def record_speed(self, receiver: str, *, is_fast: bool) -> None:
+        self._fast_until_s.record((receiver, ""), time.monotonic() + FAST_FOR_S if is_fast else 0.0)
+
+    def are_fast(self, receivers: Iterable[str]) -> bool:
+        """Return true if each of these actors has lately got a huge body quickly, and without a cut."""
+        return all(self._fast_until_s.get((each, ""), 0.0) > time.monotonic() for each in receivers)
 
     def has_room(self, nbytes: int) -> bool:
         """Return true if a copy of this size is within the limits."""
@@ -90,10 +106,11 @@ class Uploads:
     def keep(self, transfer: str, body: Body) -> None:
         """Copy a body that has been sent, unless nobody needs it any more."""
         kept = self._kept.get(transfer)
-        if kept is not None:
-            kept.body = body.on_disk().snapshot()
-            kept.needed_s = time.monotonic()
-            self._connection.post(self._set_timer)
+        if kept is None or (kept.is_fast and not kept.is_task and kept.dropped.wait(ARRIVAL_S)):
+            return
+        kept.body = body.on_disk().snapshot()
+        kept.needed_s = time.monotonic()
+        self._connection.post(self._set_timer)
 
     def prolong(self, receiver: str) -> None:
         """Go on keeping the bodies for a receiver, which is still downloading."""
@@ -134,7 +151,9 @@ class Uploads:
         self._set_timer()
 
     def _forget(self, transfer: str) -> None:
-        for use in self._kept.pop(transfer).open:
+        kept = self._kept.pop(transfer)
+        kept.dropped.set()
+        for use in kept.open:
             self._of.pop(use, None)
 
     def send_again(self, receiver: str, request: Resend) -> None:
@@ -161,7 +180,7 @@ class Uploads:
                     del kept.served[receiver]
 
         key, uses = topology.process_key(receiver), {receiver: kept.uses.get(receiver, 1)}
-        for chunk, content in split(body, request.transfer, first=request.first):
+        for chunk, content in split(body, request.transfer, first=request.first, is_fast=kept.is_fast):
             if kept.served.get(receiver) is not request:
                 return
             headers = chunk._replace(kept=True, uses=uses).headers(kept.owner)
