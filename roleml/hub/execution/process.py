@@ -226,7 +226,7 @@ class RunProcess:
         )
         try:
             earlier_started.result()
-            in_background(_offer_recorded_events, actor)
+            _offer_recorded_events(actor)
             actor.start()
             self._reporter.update(state="running")
             actor.wait()
@@ -335,13 +335,13 @@ class RunProcess:
 def _offer_recorded_events(actor: Actor) -> None:
     """Offer an actor's log and metrics, so that the recorder subscribes in one round trip instead of three.
 
-    If this fails, the subscription offers them, and reports the error.
+    This does not wait. If an offer fails, the subscription repeats it, and reports the error.
     """
     transport = mailbox_of(actor).transport
-    transport.offer(NATIVE_ROLE_NAME, LOG_CHANNEL)
+    in_background(transport.offer, NATIVE_ROLE_NAME, LOG_CHANNEL)
     for name, role in actor.roles.items():
         if METRICS in role.events:
-            transport.offer(name, METRICS)
+            in_background(transport.offer, name, METRICS)
 
 
 def main(folder: Path) -> NoReturn:
