@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.broker, pytest.mark.system]
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 MODEL_BYTES = 2_000_000
+#: A masked weight has 48 bits instead of 32.
+MASKED_BYTES = 3_000_000
 SLOW_BYTES_PER_S = 256_000 / 8
 FAR_S = 0.6
 
@@ -65,13 +67,11 @@ if LONG:
             run = consortium.train(MODEL_BYTES, rounds=3)
             seconds = time.monotonic() - began_s
             carried = [line.down.nbytes + line.up.nbytes for line in (slow, far, breaking)]
-        least_bytes = (4 + 3) * MODEL_BYTES  # a masked weight has four bytes, like a plain one
+        least_bytes = 4 * MODEL_BYTES + 3 * MASKED_BYTES
         time_ratio = seconds * SLOW_BYTES_PER_S / least_bytes
         byte_ratios = [round(nbytes / least_bytes, 2) for nbytes in carried]
         with capsys.disabled():
-            sys.stdout.write(
-                f"\n{seconds:.0f} s; over the least: time {time_ratio:.2f}, bytes {byte_ratios}\n"
-            )
+            sys.stdout.write(f"\n{seconds:.0f} s; ratios: time {time_ratio:.2f}, bytes {byte_ratios}\n")
         np.testing.assert_array_equal(weights_of(run), expected)
         assert dict(run.contributions) == dict.fromkeys(ROWS, 3)
         assert breaking.resets >= 7
