@@ -165,7 +165,7 @@ class Arrived(NamedTuple):
 
 
 class Speed(NamedTuple):
-    """A receiver's note whether a huge body has arrived quickly. The next ones then need fewer precautions."""
+    """A receiver's note whether a huge body has arrived quickly. Later ones then need fewer precautions."""
 
     is_fast: bool
 

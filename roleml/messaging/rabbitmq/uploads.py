@@ -27,7 +27,7 @@ KEPT_EVENTS = 2
 #: A receiver's line counts as fast for this time after its `Speed` note.
 FAST_FOR_S = 600.0
 #: Such receivers usually have a body within this time after its upload, which saves the copy.
-ARRIVAL_S = 0.25
+ARRIVAL_S = 0.5
 
 #: (receiver of a message, id of its request)
 Use = tuple[str, str]

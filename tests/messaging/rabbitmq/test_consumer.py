@@ -159,7 +159,8 @@ def called(parts: Mock) -> str:
     [
         (
             True,
-            "silence stop drain leave announce drain post release_name give_back drain release_all stop leave",
+            "silence stop drain leave announce drain post release_name give_back drain "
+            "release_all stop leave",
         ),
         (False, "silence stop drain leave announce release_name give_back release_all stop leave"),
     ],
