@@ -64,7 +64,7 @@ def test_a_secure_study_has_the_same_totals_and_no_single_answers(clinics: Any) 
     ("phase", "after", "options"),
     [
         *((phase, 0, {}) for phase in ("describe", "counts", "names", "tally", "show")),
-        ("counts", 18, {}),
+        ("counts", 9, {}),
         *((phase, 1, SECURE) for phase in ("counts", "share", "mask", "unmask")),
     ],
 )
