@@ -16,7 +16,14 @@ from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Ki
 from roleml.messaging.filters import Stamps
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.chunks import FAST_FROM_BYTES, WHOLE_BYTES, frame_bytes, note_to, split
+from roleml.messaging.rabbitmq.chunks import (
+    FAST_FROM_BYTES,
+    LARGEST_BYTES,
+    WHOLE_BYTES,
+    frame_bytes,
+    note_to,
+    split,
+)
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
 from roleml.messaging.rabbitmq.large_bodies import (
@@ -42,8 +49,6 @@ WORTH_SHARING_BYTES = 16 << 10
 RECEIVERS_BYTES = 96 << 10
 #: After this time in milliseconds, the broker drops a waiting service request. Its caller has failed by then.
 SERVICE_EXPIRATION = "60000"
-#: The dead-letter queue gets this much of the body of a task.
-DEAD_LETTER_BYTES = 1 << 20
 
 
 class _Route(NamedTuple):
@@ -127,9 +132,7 @@ class Outbound:
         """Send a task to the dead-letter queue. ``released()`` is called when the broker has stored it."""
         headers, key = headers_of(envelope) | {"reason": reason}, topology.dead_key(self._name)
         self._publish(
-            Outgoing(
-                topology.CALL, key, headers, frame[:DEAD_LETTER_BYTES], persistent=True, on_confirm=released
-            )
+            Outgoing(topology.CALL, key, headers, frame[:LARGEST_BYTES], persistent=True, on_confirm=released)
         )
 
     def fail(self, request: Envelope, text: str) -> None:

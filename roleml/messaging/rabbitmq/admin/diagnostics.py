@@ -12,7 +12,7 @@ import pika.exceptions
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.admin.sync_connection import SyncChannel, SyncConnection, connect
-from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES
+from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 #: The oldest RabbitMQ that is tested.
@@ -169,7 +169,7 @@ class _Examination:
     def _messages(self) -> Iterator[Finding]:
         sizes = {
             "a small message": 1024,
-            f"a chunk of {CHUNK_BYTES / 1024:.0f} KiB": CHUNK_BYTES,
+            f"a chunk of {LARGEST_BYTES >> 20} MiB": LARGEST_BYTES,
         }
         for what, size in sizes.items():
             try:
