@@ -135,7 +135,7 @@ def test_the_administrator_reads_clients_only_without_the_step(
 
         monkeypatch.setattr(Vector, "mask", without_pairs)
     disk, steps = tmp_path / "disk", [] if case == "plain" else ["secure-sum"]
-    study = Study(actors, steps, range(6), checkpoint=disk, evaluate_every=1)
+    study = Study(actors, steps, range(6), checkpoint=disk, evaluate_every=1, wait_for_lost=False)
     recorder, recorded = MetricsRecorder(str(disk)), [*study.ids, study.coordinator.id]
     actors.start("recorder", {"recorder": recorder}, relationships={"recorded": map(str, recorded)})
     for client in study.ids:
