@@ -178,6 +178,31 @@ def test_tasks_and_results_get_further_with_the_replicated_queues_of_a_cluster(
     assert line.down.nbytes < 1.25 * 2 * len(MODEL)
 
 
+@pytest.mark.broker
+def test_a_cluster_keeps_a_task_of_one_megabyte_after_the_end_of_its_caller(
+    connect: Connect, broker_url: str
+) -> None:
+    url = twice(broker_url)
+    connect("far", url).transport.stop()
+    near = connect("near", url)
+    near.send("far/role.work", content=MODEL[:MB], kind=Kind.TASK)
+    near.transport.stop()
+    assert connect("far", url).inbox.next()[1] == MODEL[:MB]
+
+
+@pytest.mark.parametrize("tasks", [[MODEL], [b"small"] * 20], ids=["large", "many"])
+def test_services_do_not_overtake_earlier_tasks_of_their_caller(
+    line: Proxy, connect: Connect, broker_url: str, far_url: str, tasks: list[bytes]
+) -> None:
+    near, far = connect("near", broker_url), connect("far", far_url)
+    line.down.bytes_per_s, line.round_trip_s = 4 * MB, 0.02
+    for number, content in enumerate(tasks):
+        near.send("far/role.work", content=content, kind=Kind.TASK, id=str(number))
+    for name in "ab":
+        near.send("far/role.ask", content=name, kind=Kind.SERVICE, id=name)
+    assert [far.inbox.next()[1] for _ in range(len(tasks) + 2)] == [*tasks, "a", "b"]
+
+
 def test_an_interrupted_event_arrives_before_later_ones(line: Proxy, stores: tuple[Store, Store]) -> None:
     near, far = stores
     far.subscribe(NEAR, "updated", lambda _, args, payloads: far.models.append(payloads["model"]))

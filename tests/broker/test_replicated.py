@@ -11,7 +11,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.admin.cleanup import count_tasks
 from roleml.messaging.rabbitmq.admin.diagnostics import probe
-from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES, Chunks, Transfer
+from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES, Chunks, Transfer
 from roleml.messaging.rabbitmq.process import process_of
 from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import wait_until
@@ -22,7 +22,7 @@ from tests.messaging.transport_contract import Peer, TransportContract, codec
 
 pytestmark = [pytest.mark.one_try("the order of starting"), pytest.mark.broker]
 
-LARGE = bytes(range(256)) * (2 * CHUNK_BYTES // 256)
+LARGE = bytes(range(256)) * (2 * LARGEST_BYTES // 256)
 
 
 def twice(url: str) -> str:

@@ -50,6 +50,8 @@ class AutoSubscription:
                 self._subscribe_to(member)
 
     def _subscribe_to(self, member: RoleInstanceID) -> None:
+        if self.ended:  # while it waited for earlier members
+            return
         channel = self.properties.channel_name
         try:
             self.events.subscribe(

@@ -278,9 +278,9 @@ class Consumer:
             return
         if self._consumes(tag):
             return
-        take = self._prepare(
-            queue, tag, has_window=not self._connection.on_cluster
-        )  # there, it has no chunks
+        # On a cluster, this queue has no chunks.
+        take = self._prepare(queue, tag, has_window=not self._connection.on_cluster)
+        self._inbound.early_requests.open(name, tag)
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)
         yield from consume(self._channel, queue, take, consumer_tag=tag)
@@ -311,6 +311,7 @@ class Consumer:
                     yield self._operations.channels.aside(one("queue_delete", queue, if_empty=not was_open))
                     self._removed.pop(name, None)
             self._inbound.tasks.close(tag, keep_tasks=keep_tasks)
+            self._inbound.early_requests.close(name)
         with self._lock:
             events = [event for role, event in self._events if role == name]
             self._events.difference_update((name, event) for event in events)

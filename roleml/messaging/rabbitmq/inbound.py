@@ -14,6 +14,7 @@ from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.call_order import FOLLOWS, EarlyRequests
 from roleml.messaging.rabbitmq.chunks import ABANDONED_S, Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
@@ -61,6 +62,7 @@ class Inbound:
         self.tasks = ArrivingTasks(
             name, ledger, outbound, self.handover, connection, operations, self._chunks, line
         )
+        self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
         self.redelivered = 0
 
     def reconnected(self) -> None:
@@ -107,6 +109,8 @@ class Inbound:
                 self.handover.fail(envelope, DecodeError(f"{OWN_ERROR} at the receiver: {e!r}"))
             acks.release([tag])
         self.tasks.count(method.consumer_tag)
+        if self.early_requests.waiting:
+            self.early_requests.record_arrival(method.consumer_tag)
 
     def _take_chunk(self, acks: Acks, method: Any, headers: Mapping[str, Any], body: bytes) -> None:
         chunks, source = self._chunks[method.consumer_tag], headers["from"].partition("/")[0]
@@ -132,13 +136,15 @@ class Inbound:
                 # An earlier process received it, and may have begun to handle it.
                 text = f"the process with the call of {envelope.where} was lost; it may have run"
                 self._outbound.fail(envelope, text)
+            elif FOLLOWS in headers or self.early_requests.waiting:
+                self.early_requests.deliver(message)
             else:
                 self.handover.deliver(message)
         else:
             if envelope.kind is Kind.CONTROL:
                 self._ledger.begin(message.request)
             elif envelope.kind is Kind.RESULT:
-                self._outbound.settle(envelope.source[0], envelope.id)
+                self._outbound.settle(envelope)
             if has_transfer(headers) and not is_kept(headers):
                 self._deliver_large(message, self._chunks[method.consumer_tag])
             else:

@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from roleml.messaging.codec import Body, Codec
-from roleml.messaging.envelope import Answer, Envelope, Failure, FailureKind, Kind
+from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Stamps
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.call_order import FOLLOWS, Roles
 from roleml.messaging.rabbitmq.chunks import (
     FAST_FROM_BYTES,
     LARGEST_BYTES,
@@ -88,11 +89,14 @@ class Outbound:
         #: the size of each upload; only its sender and its unconfirmed chunks keep a gauge alive
         self._leaving = WeakKeyDictionary[Gauge, int]()
         self._leaving_lock = threading.Lock()
+        #: the last task between two roles, until its result; see `call_order`
+        self._last_tasks: dict[Roles, Outgoing] = {}
+        self._last_tasks_lock = threading.Lock()
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send one body to several targets. All envelopes are of one kind."""
         nbytes, first = body.nbytes, envelopes[0]
-        ahead = _goes_ahead(nbytes, len(envelopes))
+        ahead = _goes_ahead(nbytes, len(envelopes), on_cluster=self._consuming.on_cluster)
         frame = b"" if ahead else body.to_frame()
         messages = [self._message(envelope, frame, ahead=ahead) for envelope in envelopes]
         if wants_reply(first):
@@ -103,7 +107,7 @@ class Outbound:
             self._publish(*messages)
         if first.kind is Kind.CANCEL:
             for envelope in envelopes:
-                self._uploads.release(envelope.target[0], envelope.id)
+                self._release(envelope.source, envelope.target, envelope.id)
         elif first.kind is Kind.RESULT:
             # After publishing: a repeated reply must not overtake this one.
             for message in messages:
@@ -154,10 +158,19 @@ class Outbound:
             lost = "lost with the broker or with an earlier process"
             self.fail(request, f"the request for {request.where} was {lost} of {self._name}")
 
-    def settle(self, callee: str, request_id: str) -> None:
+    def settle(self, reply: Envelope) -> None:
         """Record that a request has its reply."""
-        self._monitor.settle(self._name, request_id)
-        self._uploads.release(callee, request_id)
+        self._monitor.settle(self._name, reply.id)
+        self._release(reply.target, reply.source, reply.id)
+
+    def _release(self, source: Address, target: Address, request_id: str) -> None:
+        """Drop the records of a message that its target no longer needs."""
+        self._uploads.release(target[0], request_id)
+        if self._last_tasks:
+            with self._last_tasks_lock:
+                task = self._last_tasks.get((source, target))
+                if task is not None and task.headers["id"] == request_id:
+                    del self._last_tasks[source, target]
 
     def ask_whether_connected(self, actor: str, take_answer: Callable[[bool], None]) -> None:
         """Ping an actor. The answer comes in the consuming connection's thread."""
@@ -183,6 +196,10 @@ class Outbound:
         )
         if kind is Kind.TASK:
             message.on_confirm = partial(self._tell_kept, message)
+            with self._last_tasks_lock:
+                self._last_tasks[envelope.source, envelope.target] = message
+        elif kind is Kind.SERVICE and self._last_tasks:
+            self._name_earlier_task(message, (envelope.source, envelope.target))
         elif kind is Kind.RESULT:
             request = _request_of(message)
             task = self._ledger.held(request)
@@ -194,6 +211,13 @@ class Outbound:
             elif not ahead and len(frame) <= SMALL_REPLY_BYTES and self._ledger.is_running(request):
                 message.persistent = False
         return message
+
+    def _name_earlier_task(self, request: Outgoing, roles: Roles) -> None:
+        """Let the first service request after a task follow it. Later requests follow this one."""
+        with self._last_tasks_lock:
+            task = self._last_tasks.get(roles)
+            if task is not None and task.published:  # otherwise, another thread is still uploading it
+                request.headers[FOLLOWS] = self._last_tasks.pop(roles).headers["id"]
 
     def _tell_kept(self, task: Outgoing) -> None:
         """Tell the actor that the broker has stored a task."""
@@ -208,7 +232,7 @@ class Outbound:
         """Report a returned message to the actor, unless it already knows that the target is offline."""
         envelope = message.envelope
         assert envelope is not None
-        self._uploads.release(envelope.target[0], envelope.id)
+        self._release(envelope.source, envelope.target, envelope.id)
         if wants_reply(envelope) and not self._monitor.settle(self._name, envelope.id):
             return
         request = envelope.kind is Kind.SERVICE or envelope.kind is Kind.TASK
@@ -293,9 +317,11 @@ def _request_of(message: Outgoing) -> tuple[str, str]:
     return message.envelope.target[0], message.envelope.id
 
 
-def _goes_ahead(nbytes: int, receivers: int) -> bool:
+def _goes_ahead(nbytes: int, receivers: int, *, on_cluster: bool) -> bool:
+    # A cluster replicates whole messages, but its chunks need their sender.
+    whole_bytes = LARGEST_BYTES if on_cluster else WHOLE_BYTES
     spared = nbytes * (receivers - 1)
-    return nbytes > WHOLE_BYTES or (nbytes > WORTH_SHARING_BYTES and spared > SPARED_BYTES)
+    return nbytes > whole_bytes or (nbytes > WORTH_SHARING_BYTES and spared > SPARED_BYTES)
 
 
 def _slices(keys: Sequence[str]) -> Iterator[slice]:

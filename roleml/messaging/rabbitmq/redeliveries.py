@@ -178,6 +178,9 @@ class Ledger:
                 held.tags += before.tags[1:]  # the caller has repeated the message, but not all chunks
         self._tasks[task] = held
 
+    def has_arrived(self, task: Key) -> bool:
+        return task in self._tasks or task in self._finished
+
     def held(self, task: Key) -> Held | None:
         return self._tasks.get(task)
 

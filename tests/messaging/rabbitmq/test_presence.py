@@ -113,7 +113,7 @@ def test_there_is_no_query_about_requests_with_a_reply_or_to_an_offline_actor(
     alice: Place,
 ) -> None:
     alice.outbound.send([REQUEST, REQUEST._replace(id="2")], Codec().encode(None))
-    alice.outbound.settle("bob", "1")
+    alice.outbound.settle(Envelope(Kind.RESULT, "1", ("bob", "role"), ("alice", "me"), "ask"))
     alice.monitor._ask_for_outcomes()
     assert alice.sent[-1].body == b"2 boss\n"
     alice.monitor.heard("bob", "down", "its boot")

@@ -54,7 +54,7 @@ def test_callers_of_discarded_tasks_get_an_error(caller: Actor, double_url: str)
     with worker(double_url) as actor:
         actor.start()
     calls = [in_thread(call, caller, size) for size in (3, WHOLE_BYTES + 1)]
-    wait_until(lambda: count_tasks(url, ROLES)["A/worker"] == 4)  # two tasks, and two chunks of one
+    wait_until(lambda: count_tasks(url, ROLES)["A/worker"] == 7)  # two tasks, and five chunks of one
     assert give_up_tasks(url, ROLES, "it is over") == {"A/worker": 2}
     for each in calls:
         with pytest.raises(HandlerError, match=r"A/worker\.work was not run: it is over"):
