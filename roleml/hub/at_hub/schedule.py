@@ -22,6 +22,8 @@ from roleml.shared.units import ago, counted
 SILENT_S = 45.0
 #: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
+#: A submission up to this size hardly delays a site: it takes 2 s at 256 kbit/s.
+SMALL_SUBMISSION_BYTES = 64 << 10
 #: The number of ended runs that are listed. The folders of older ones remain.
 KEPT_RUNS = 1000
 _STARTING = Activity()
@@ -100,7 +102,7 @@ class Member:
     #: the last time at which the site could work
     available: float
     online: bool = True
-    #: True if it was sent a submission, or a piece of one, since its last check-in
+    #: True if it was sent a large submission, or a piece of one, since its last check-in
     is_downloading: bool = False
 
     @property
@@ -215,7 +217,7 @@ class Schedule:
             return
         ticket = self.tickets[number]
         ticket.submission_bytes += nbytes
-        self.members[name].is_downloading = True
+        self.members[name].is_downloading |= total > SMALL_SUBMISSION_BYTES
         if offset:
             downloads = self._roster(ticket).downloads
             now = self.members[name].seen  # it checks in before each piece
@@ -498,7 +500,7 @@ class Schedule:
         returning = [
             name
             for name, each in away.items()
-            if not each.online and now - max(each.available, self._reachable) < RETURN_S
+            if not each.online and now - max(each.available, self._reachable) < self._return_s(name, ticket)
         ]
         if returning and len(hosts) != len(ticket.actors):
             self._has_news = True  # time alone ends this wait
@@ -518,6 +520,15 @@ class Schedule:
         }
         ticket.token = _new_token()  # all sites that were asked know the old one
         return ""
+
+    def _return_s(self, name: str, ticket: Ticket) -> float:
+        """Return how long a queued run waits for an offline site.
+
+        One that has begun a download has as long as in a running run: on a slow line, its return shows late.
+        """
+        if self.members[name].is_downloading or name in self._roster(ticket).downloads:
+            return max(RETURN_S, ticket.fleet.wait_s)
+        return RETURN_S
 
     def _unused_sites(self, ticket: Ticket) -> dict[str, str]:
         """Return why a run begins without each site that fits it. Those of other users only are not named."""

@@ -408,6 +408,7 @@ def test_a_run_waits_for_a_connected_site_that_downloads_it_however_long(fleet: 
     fleet.record_download("lab1", 1, 0, 10**8, 10**8)
     assert fleet.after(10 * SILENT_S) == ["queued"]
     fleet.lose("lab1", fleet.now)
+    assert fleet.after(2 * RETURN_S) == ["queued"]
     fleet.record_reconnection("lab1", fleet.now)
     assert fleet.after(10 * SILENT_S) == ["queued"]
     fleet.told["lab1"] = told
