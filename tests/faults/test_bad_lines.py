@@ -58,13 +58,13 @@ if LONG:
     def test_a_study_over_bad_lines_has_the_weights_of_loopback(broker_server, tmp_path, capsys):
         with Consortium(broker_server, tmp_path) as consortium:
             consortium.start()
-            expected = weights_of(consortium.train(MODEL_BYTES, rounds=3))
+            expected = weights_of(consortium.train(MODEL_BYTES, rounds=3, updates="secure-sum"))
             slow, far, breaking = consortium.lines.values()
             slow.up.bytes_per_s = slow.down.bytes_per_s = SLOW_BYTES_PER_S
             far.round_trip_s = FAR_S
             breaking.up.reset_after_bytes = breaking.down.reset_after_bytes = 1_500_000
             began_s = time.monotonic()
-            run = consortium.train(MODEL_BYTES, rounds=3)
+            run = consortium.train(MODEL_BYTES, rounds=3, updates="secure-sum")
             seconds = time.monotonic() - began_s
             carried = [line.down.nbytes + line.up.nbytes for line in (slow, far, breaking)]
         least_bytes = 4 * MODEL_BYTES + 3 * MASKED_BYTES
