@@ -26,8 +26,7 @@ LOGIN = [["Connection.Start"] * 2, ["Connection.Tune"] * 2, ["Connection.Open"] 
 QUEUES = [
     ["Channel.Open"] * 6,
     ["Confirm.Select", "Exchange.Declare", "Queue.Declare", "Basic.Qos"],
-    ["Queue.Bind", "Basic.Consume", "Basic.Consume"],
-    ["Queue.Declare"],
+    ["Queue.Bind", "Basic.Consume", "Basic.Consume", "Queue.Declare"],
     ["Basic.Consume"],
     ["Queue.Bind"],
 ]
@@ -119,20 +118,20 @@ def far_url(broker_double: BrokerDouble, double_url: str, line: Lockstep) -> str
     return double_url.replace(f":{broker_double.port}/", f":{line.port}/")
 
 
-def test_an_actor_starts_within_15_round_trips(line: Lockstep, far_url: str) -> None:
+def test_an_actor_starts_within_14_round_trips(line: Lockstep, far_url: str) -> None:
     line.script = START
     with connect("far", far_url) as actor:
         actor.add_role("worker", Worker())
         actor.start()
         assert line.round_trips == list(map(Counter, START))
-        assert 1 + len(line.round_trips) <= 15
+        assert 1 + len(line.round_trips) <= 14
 
 
-def test_the_actor_of_a_command_comes_and_goes_within_15_round_trips(line: Lockstep, far_url: str) -> None:
+def test_the_actor_of_a_command_comes_and_goes_within_14_round_trips(line: Lockstep, far_url: str) -> None:
     line.script = [*LOGIN, *QUEUES, *STOP]
     BaseActor(Context.build(ActorProfile("far")), broker=far_url).stop()
     assert line.round_trips == list(map(Counter, line.script))
-    assert 2 + len(line.round_trips) <= 15
+    assert 2 + len(line.round_trips) <= 14
 
 
 @pytest.mark.parametrize("position", range(len(START)))
@@ -151,7 +150,7 @@ def test_a_reset_in_any_round_trip_does_not_end_the_start(
         assert (near.call("x", at("far/worker"), "ask", nothing), line.resets) == ("asked", 1)
 
 
-@pytest.mark.parametrize("position", [1, 4], ids=["of the process", "of the actor"])
+@pytest.mark.parametrize("position", [1, 3], ids=["of the process", "of the actor"])
 def test_the_first_declarations_fail_if_the_broker_does_not_return(
     line: Lockstep, far_url: str, position: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -169,9 +169,15 @@ class Consumer:
         take = self._prepare(inbox, tag, has_window=has_window)
         if on_cluster:
             yield from self._take_name(admin, again=again)
-        number = yield from topology.declare_inbox(
-            admin, me, on_cluster=on_cluster, old=self._operations.old_queues, label=self._connection.label
-        )
+        number = self._process.declared_inboxes.pop(me, None)
+        if number is None:
+            number = yield from topology.declare_inbox(
+                admin,
+                me,
+                on_cluster=on_cluster,
+                old=self._operations.old_queues,
+                label=self._connection.label,
+            )
         if has_window:  # its consumers cannot be exclusive, but still keep an exclusive one out
             declared = yield partial(admin.queue_declare, inbox, passive=True)
             if declared.method.consumer_count:

@@ -103,6 +103,8 @@ class Process:
         self.validator = Validator(first, identity=url.identity_of(first))
         # below: only in the consuming connection's thread
         self.queue = ""
+        #: actor -> the number of messages in its inbox, if that was just declared with the process's queues
+        self.declared_inboxes: dict[str, int] = {}
         self.line = Line()
         self._large_events = LargeEvents(self.chunks, self.subscriptions, self.consuming, self._send_check)
         #: those of the actors
@@ -182,8 +184,17 @@ class Process:
             yield from topology.declare_shared_exchanges(self.channels.aside)
         yield from self.bindings.restore(admin, self.queue)
         yield at_once(
-            self.wills.consume(admin, held), partial(events.basic_consume, self.queue, take, consumer_tag=tag)
+            self.wills.consume(admin, held),
+            partial(events.basic_consume, self.queue, take, consumer_tag=tag),
+            self.channels.aside(self._declare_first_inbox),
         )
+
+    def _declare_first_inbox(self, admin: pika.channel.Channel) -> Steps:
+        """Save the first actor a round trip. If this fails, the actor declares its inbox, and learns why."""
+        if not self.operations.again and not self.consuming.on_cluster:  # there, it first takes its name
+            self.declared_inboxes[self._first] = yield from topology.declare_inbox(
+                admin, self._first, on_cluster=False, label=self.consuming.label
+            )
 
     def queues_ready(self) -> None:
         for member in self._members:
@@ -195,6 +206,7 @@ class Process:
             self.consuming.after(CHECK_S, self._check_node)
 
     def queues_lost(self) -> None:
+        self.declared_inboxes.clear()
         self.monitor.disconnected()
         self.bindings.disconnected()
         self.chunks.reconnected()

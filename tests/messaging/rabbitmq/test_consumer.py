@@ -28,7 +28,7 @@ class Broker:
         self.consumer_tags: dict[str, str] = {}
         self.deleted: list[tuple[str, bool]] = []
         self.consumers, self.is_up = 1, True
-        self.process, self.inbound = Mock(queue="q", boots={"a": "1"}), Mock()
+        self.process, self.inbound = Mock(queue="q", declared_inboxes={}, boots={"a": "1"}), Mock()
         self.process.consuming.on_cluster = self.process.line.is_unsteady = False
         self.operations = Mock(again=False, leaving=False, old_queues=set())
         self.operations.open_channel = lambda callback: callback(self)
