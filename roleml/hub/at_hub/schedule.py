@@ -20,6 +20,8 @@ from roleml.shared.units import ago, counted
 
 #: A site without a check-in for this long is offline, even if it is connected, unless it downloads a run.
 SILENT_S = 45.0
+#: The hub cannot see a piece of a run move. A site that takes longer than at this rate, 8 kbit/s, hangs.
+SLOWEST_BYTES_PER_S = 1000
 #: A run does not start without a site that has left less than this long ago: it may just be restarting.
 RETURN_S = 15.0
 #: A submission up to this size hardly delays a site: it takes 2 s at 256 kbit/s.
@@ -102,8 +104,18 @@ class Member:
     #: the last time at which the site could work
     available: float
     online: bool = True
-    #: True if it was sent a large submission, or a piece of one, since its last check-in
-    is_downloading: bool = False
+    #: the bytes of large submissions that it was sent since its last check-in
+    download_bytes: int = 0
+
+    @property
+    def is_downloading(self) -> bool:
+        return self.download_bytes > 0
+
+    def is_silent(self, now: float) -> bool:
+        """Return True if the site's check-in is overdue, even after a download since its last connection."""
+        if not self.is_downloading:
+            return now - self.seen > SILENT_S
+        return now - max(self.seen, self.available) > SILENT_S + self.download_bytes / SLOWEST_BYTES_PER_S
 
     @property
     def works(self) -> bool:
@@ -217,7 +229,9 @@ class Schedule:
             return
         ticket = self.tickets[number]
         ticket.submission_bytes += nbytes
-        self.members[name].is_downloading |= total > SMALL_SUBMISSION_BYTES
+        if total > SMALL_SUBMISSION_BYTES:
+            self.members[name].download_bytes += nbytes
+            self._has_news = True
         if offset:
             downloads = self._roster(ticket).downloads
             now = self.members[name].seen  # it checks in before each piece
@@ -228,7 +242,6 @@ class Schedule:
                 is_repeated = offset <= before.nbytes
                 progress = progress._replace(bytes_per_s=rate, attempt=before.attempt + is_repeated)
             downloads[name] = (progress, now)
-            self._has_news = True
 
     def remove(self, name: str) -> None:
         """Forget a site that the hub no longer admits."""
@@ -321,7 +334,7 @@ class Schedule:
     def advance(self, now: float) -> bool:
         """End and start the runs that are due. Return false if no run or site has changed."""
         for name, member in self.members.items():
-            if member.online and not member.is_downloading and now - member.seen > SILENT_S:
+            if member.online and member.is_silent(now):
                 self.lose(name, member.available)
         for ticket in self.open:
             refusals = self._roster(ticket).refusals
@@ -490,7 +503,7 @@ class Schedule:
             slowest = min((roster.downloads[name][0] for name in downloading), key=lambda each: each.nbytes)
             return f"it is being sent to {abbreviate_names(downloading)}: {slowest.describe()}"
         if roster.due - roster.downloads.keys():
-            return "the sites are being asked"
+            return "the sites are being asked" + self._describe_downloading(roster)
         if not all(map(self._has_seen_keys, devices)):
             self._has_news = True  # the fingerprint may change without news of these sites
             return "the sites are comparing their keys"
@@ -574,6 +587,13 @@ class Schedule:
         wish = ticket.fleet
         names = [] if wish.devices == FleetOptions.devices else [f"a name that matches '{wish.devices}'"]
         return " with " + " and ".join([*names, *(f"the label {each}" for each in wish.labels)])
+
+    def _describe_downloading(self, roster: _Roster) -> str:
+        """Name the sites whose verdicts wait behind a download of unknown progress."""
+        names = self._sort_machines(
+            {name for name in roster.due - {HUB} if self.members[name].is_downloading}
+        )
+        return f"; still downloading: {abbreviate_names(names)}" if names else ""
 
     def _describe_absent(self, roster: _Roster) -> str:
         """Name the sites that a queued run could have if they worked."""

@@ -401,7 +401,7 @@ def test_only_the_users_of_a_site_read_its_description(fleet: Fleet) -> None:
         assert [each.name for each in device_views(fleet, [], 0, user) if each.site] == names
 
 
-def test_a_run_waits_for_a_connected_site_that_downloads_it_however_long(fleet: Fleet) -> None:
+def test_a_run_waits_for_a_connected_site_that_downloads_it_slowly(fleet: Fleet) -> None:
     fleet.after()
     told = fleet.told.pop("lab1")
     ticket = fleet.add()
@@ -455,3 +455,15 @@ def test_a_site_that_leaves_after_all_its_work_causes_no_caveat(fleet: Fleet) ->
     fleet.leave("lab1")
     fleet.tell(HUB, parts={ticket.token: Activity("finished", has_all_sites=True)})
     assert (fleet.after(), absences(fleet, ticket)) == (["finished"], [])
+
+
+def test_a_site_that_hangs_in_a_download_is_named_and_does_not_block_the_queue_for_ever(fleet: Fleet) -> None:
+    fleet.after()
+    del fleet.told["lab1"]
+    ticket = fleet.add()
+    fleet.record_download("lab1", 1, 0, 256 << 10, 10**8)
+    assert fleet.after(2 * SILENT_S) == ["queued"]
+    reason = ticket.reason
+    assert fleet.after(3600) == ["running"]
+    assert reason == "the sites are being asked; still downloading: lab1"
+    assert absences(fleet, ticket) == ["the run began without lab1 (offline)"]
