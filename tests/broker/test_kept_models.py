@@ -14,6 +14,7 @@ from roleml.core.actor.kept_payloads import KEEP, REFERENCE, KeptPayload, Payloa
 from roleml.core.actor.meter import counting
 from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError
 from roleml.core.status import StatusError
+from roleml.library.rounds.late_answers import LateAnswers
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.sent_models import _with_reference
 from roleml.library.secure.messages import request_digest
@@ -230,3 +231,20 @@ def test_clients_of_a_secure_sum_sign_the_same_payloads_with_and_without_a_kept_
     restored = kept.restore(_with_reference(whole, PayloadReference.of("update", Codec().encode(model))))
     assert restored is not None
     assert request_digest(dict(restored.payloads)) == request_digest(dict(whole.payloads))
+
+
+def test_a_late_client_that_never_got_its_model_is_free_for_the_next_round(
+    server: Server, client: Any, actors: Actors
+) -> None:
+    messages = {CLIENT: rml.Message({}, {"update": server.model, "state": 2})}
+    client.stop()
+    assert list(server.pool.ask("train2", messages, timeout_s=0.05)) == []
+    actors.start("client", {"trainer": Trainer()})
+    with server.pool.calls("train2") as trainings:
+        trainings.ask(messages)
+        wait_until(lambda: not trainings._arrived.empty())
+        late = LateAnswers(trainings, 0.5, Mock())
+        late.add_to(Mock())  # the next round selects its clients
+        busy = list(late.open.pending)
+        late.add_to(Mock())  # it ends
+    assert (busy, server.uploads) == ([], 1)

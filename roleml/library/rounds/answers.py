@@ -310,6 +310,11 @@ class Answers:
         while self._absent:
             self._cancel_call(*self._absent.popitem())
 
+    def cancel_unsent(self) -> None:
+        """Cancel the `pending` calls whose clients are idle, since their models have yet to be sent."""
+        for client in self._incomplete & self._calls.keys():
+            self.cancel_client(client)
+
     def cancel(self) -> None:
         """Cancel all calls that have no answer yet."""
         self.cancel_absent()

@@ -28,7 +28,9 @@ class LateAnswers:
         for answer in self.open.until(Deadline(0)):
             if total.add(answer, late_weight=self._weight):
                 self._deadline.record(answer.seconds)
-        self.open.cancel_absent()  # this round may select them
+        # This round may select these clients.
+        self.open.cancel_absent()
+        self.open.cancel_unsent()
 
     def leave_behind(self, answers: Answers, this: Round) -> None:
         """Record who is late for a round that ends. Cancel their tasks, unless they count in the next one."""

@@ -196,15 +196,19 @@ class _PoolAnswers(Answers):
                 self._pool._back_by_s |= dict.fromkeys(online, math.inf)
         super().ask(messages)
         for client in filter(self._pool.is_away, messages):  # offline since it was selected
-            if self._expected_back_s(client) > time.monotonic():
-                self.record(client, "lost")
-            else:
-                self.lose(client)
+            self._record_offline(client)
         if self._other_roles:
             offline_actors = {client.actor_name for client in self._pool.away() & members}
             for client in messages:
                 if client not in members and client[0] in offline_actors:
-                    self.lose(client)
+                    self._record_offline(client)
+
+    def _record_offline(self, client: RoleInstanceID) -> None:
+        """Give up a client that was called while offline, unless it may still return."""
+        if self._expected_back_s(client) > time.monotonic():
+            self.record(client, "lost")
+        else:
+            self.lose(client)
 
     def record(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Record a change of a client's presence, which also holds for the other roles of its actor."""
@@ -224,4 +228,7 @@ class _PoolAnswers(Answers):
     def _expected_back_s(self, client: RoleInstanceID) -> float:
         if not self.awaits_returns:
             return -math.inf
-        return self._pool._back_by_s.get(client, -math.inf)
+        back_by_s = self._pool._back_by_s
+        if client[1] in self._other_roles:  # it returns with the member in its actor
+            client = next((each for each in list(back_by_s) if each[0] == client[0]), client)
+        return back_by_s.get(client, -math.inf)

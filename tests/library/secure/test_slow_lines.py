@@ -10,7 +10,9 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
+from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.secure_sums import SecureSums
+from roleml.shared.deadline import Deadline
 from tests.actors import DEADLINE_S, Actors, in_thread, wait_until
 from tests.faults.proxy import Proxy
 from tests.library.secure.study import Study
@@ -119,3 +121,23 @@ def test_a_steady_transfer_may_take_longer_than_the_timeout(
     message = rml.Message({}, {"ballast": bytes(down_bytes)})
     total = SecureSums(server, timeout_s=5).ask([site.id for site in sites], "count", message)
     assert (total.values["n"] == 2).all()
+
+
+@pytest.mark.parametrize("is_called_first", [True, False])
+def test_another_role_of_a_client_is_expected_back_too(
+    actors: Actors, line: Proxy, is_called_first: bool
+) -> None:
+    trainer, alone = Downloading(n=np.ones(1)), Downloading(n=np.ones(1))
+    actors.start("client0", {"trainer": trainer, "alone": alone})
+    server = actors.start("server", {"server": rml.Role()}, relationships={"client": [str(trainer.id)]})
+    pool = ClientPool(server.roles["server"])
+    pool.expect_returns()
+    message = rml.Message({}, {"ballast": b""})
+    list(pool.ask("count", {trainer.id: message}))
+    line.cut()
+    with pool.calls("count") as answers:
+        steps = [lambda: answers.ask({alone.id: message}), lambda: pool.record(trainer.id, "lost")]
+        for step in steps if is_called_first else reversed(steps):
+            step()
+        line.mend()
+        assert [answer.error for answer in answers.until(Deadline(DEADLINE_S))] == [None]
