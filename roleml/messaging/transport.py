@@ -156,6 +156,8 @@ class Transport(ABC):
 
     #: True if a task for an actor that is down waits until it is back. Otherwise the task is lost.
     keeps_tasks = False
+    #: True if restarted callers repeat their tasks, whose bodies need not outlive them. Set before the start.
+    callers_repeat_tasks = False
     #: False if other actors must not learn from the account how long the handlers of this one take
     reveals_times = True
     #: True if actors of other processes can use the same broker.

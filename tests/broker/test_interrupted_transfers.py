@@ -12,8 +12,17 @@ import pytest
 import roleml.essentials as rml
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq import chunks, handover, large_events, presence, uploads
+from roleml.messaging.rabbitmq import (
+    chunks,
+    handover,
+    large_events,
+    presence,
+    publisher,
+    redeliveries,
+    uploads,
+)
 from roleml.messaging.rabbitmq.process import process_of
+from roleml.messaging.transport import Transport
 from tests.actors import DEADLINE_S, Actors, at, wait_until
 from tests.broker.test_replicated import twice
 from tests.faults.proxy import Proxy
@@ -115,6 +124,12 @@ def test_cuts_during_the_upload_do_not_bring_the_model_again(
     assert line.down.nbytes < 1.05 * 2 * len(MODEL)
 
 
+@pytest.fixture
+def as_on_a_hub(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Transport, "callers_repeat_tasks", True)
+
+
+@pytest.mark.usefixtures("as_on_a_hub")
 @pytest.mark.parametrize("outage", ["cut", "refuse"])
 def test_a_slow_download_continues_after_its_first_outage(
     line: Proxy, stores: tuple[Store, Store], outage: str, caplog: pytest.LogCaptureFixture
@@ -126,6 +141,15 @@ def test_a_slow_download_continues_after_its_first_outage(
     wait_until(lambda: "cannot connect" in caplog.text)
     line.mend()
     assert task.result(DEADLINE_S) == MODEL
+    assert line.down.nbytes < 1.5 * len(MODEL)
+
+
+def test_the_first_cut_of_a_narrow_line_does_not_repeat_the_download(
+    line: Proxy, stores: tuple[Store, Store], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(redeliveries, "NARROW_BYTES_PER_S", float("inf"))
+    line.down.bytes_per_s, line.down.reset_after_bytes = MB, 1_800_000
+    assert train(stores[0]).result(DEADLINE_S) == MODEL
     assert line.down.nbytes < 1.5 * len(MODEL)
 
 
@@ -248,6 +272,7 @@ def test_a_backlog_of_whole_tasks_may_be_more_than_a_connection_carries(
     assert len(stores[1].models) == 12
 
 
+@pytest.mark.usefixtures("as_on_a_hub")
 @pytest.mark.parametrize(("caller_ends", "lost_after_bytes"), [(False, MB), (False, 2 * MB), (True, MB)])
 def test_the_next_process_gets_a_task_whose_callee_was_lost_on_a_slow_line(
     line: Proxy, connect: Connect, broker_url: str, far_url: str, caller_ends: bool, lost_after_bytes: int
@@ -286,6 +311,26 @@ def test_small_calls_pass_a_download_and_an_upload(line: Proxy, stores: tuple[St
     assert task.result(DEADLINE_S) == MODEL
 
 
+@pytest.mark.broker
+def test_the_tasks_of_a_cluster_keep_their_order_after_a_cut(
+    line: Proxy, connect: Connect, broker_url: str, far_url: str
+) -> None:
+    near, far = connect("near", twice(broker_url)), connect("far", twice(far_url))
+    near.send("far", content=MODEL, id="earlier")
+    far.inbox.next()
+    line.reset()
+    far.inbox.news.get(timeout=DEADLINE_S)
+    order = []
+    for first in range(0, 600, 100):
+        for number in range(first, first + 100):
+            near.send("far/role.work", content=number, kind=Kind.TASK, id=str(number))
+        for _ in range(100):
+            task, number = far.inbox.next()
+            order.append(number)
+            far.send("near/me", kind=Kind.RESULT, id=task.id)
+    assert order == list(range(600))
+
+
 def test_unanswered_tasks_do_not_fill_the_window_and_keep_their_order(
     connect: Connect, broker_url: str
 ) -> None:
@@ -293,3 +338,52 @@ def test_unanswered_tasks_do_not_fill_the_window_and_keep_their_order(
     for number in range(600):
         near.send("far/role.work", content=number, kind=Kind.TASK, id=str(number))
     assert [far.inbox.next()[1] for _ in range(600)] == list(range(600))
+
+
+@pytest.mark.parametrize("after_cut", [False, True])
+def test_a_task_from_a_slow_line_survives_the_end_of_its_caller_and_then_of_its_callee(
+    line: Proxy, connect: Connect, broker_url: str, far_url: str, after_cut: bool
+) -> None:
+    near, far = connect("near", broker_url), connect("far", far_url)
+    if after_cut:
+        near.send("far", content=MODEL, id="earlier")
+        far.inbox.next()
+        far.flush(near)
+        line.reset()
+        far.inbox.news.get(timeout=DEADLINE_S)
+    line.down.bytes_per_s = 500_000
+    near.send("far/role.work", content=MODEL[:500_000], kind=Kind.TASK)
+    far.inbox.next()
+    near.transport.stop()
+    far.transport.unbind("role", keep_tasks=True)
+    far.transport.stop()
+    assert connect("far", broker_url).inbox.next()[1] == MODEL[:500_000]
+
+
+@pytest.mark.broker
+def test_on_a_cluster_whole_tasks_leave_a_breaking_line_to_the_body_that_they_wait_for(
+    line: Proxy, actors: Actors, broker_url: str, far_url: str
+) -> None:
+    near, far = Store(), Store()
+    actors.start("near", {"store": near}, broker=twice(broker_url))
+    actors.start("far", {"store": far}, broker=twice(far_url))
+    line.down.bytes_per_s, line.down.reset_after_bytes = 8 * MB, 1_500_000
+    models = [MODEL, *(MODEL[number : number + 400_000] for number in range(5))]
+    tasks = [train(near, model) for model in models]
+    assert [task.result(DEADLINE_S) for task in tasks] == models
+    assert len(far.models) == len(models)
+
+
+@pytest.mark.broker
+def test_missing_chunks_may_wait_long_behind_other_uploads_of_their_sender(
+    line: Proxy, connect: Connect, broker_url: str, far_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunks, "STALLED_S", 2.0)
+    monkeypatch.setattr(publisher, "AHEAD_S", 0.0)
+    connect("near", twice(broker_url)).transport.stop()
+    far = connect("far", twice(far_url))
+    far.send("near/role.work", content=MODEL, kind=Kind.TASK)
+    far.inbox.stored.get(timeout=DEADLINE_S)
+    line.up.bytes_per_s = MB
+    far.send("other", content=MODEL * 2, id="2")
+    assert connect("near", twice(broker_url)).inbox.next()[1] == MODEL

@@ -79,6 +79,7 @@ class Network:
         """Return the transport to use instead of an actor's own one: see `wrapped_transports`."""
         with wrapped_transports(lambda transport: transport):
             inner = open_transport(self._broker, self.session(placeholder.name))
+        inner.callers_repeat_tasks = True
         at_hub = placeholder.name not in self._assignment.hosts
         return _RunTransport(placeholder.name, inner, self, at_hub=at_hub)
 

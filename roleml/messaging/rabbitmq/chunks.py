@@ -56,6 +56,8 @@ HUGE_BYTES = 4 << 20
 STALLED_S = 120.0
 #: The same for a body in a durable queue. Nothing waits behind it, and its sender may return after an outage.
 ABANDONED_S = 3600.0
+#: After a pause of this length, a body no longer has precedence over later tasks.
+PAUSE_S = 10.0
 #: The time that a message waits for its body, before a check whether the body can still arrive.
 BODY_MISSING_S = 1.0
 #: The number of finished transfers to remember.
@@ -303,6 +305,17 @@ class Chunks:
         transfer = self._transfers.get(key) or self._begin(key)
         transfer.waiting.append(callback)
         transfer.kept |= reference.kept
+
+    def prolong(self, source: str, transfer_id: str) -> None:
+        """Go on waiting for a transfer, since its sender is about to continue it."""
+        transfer = self._transfers.get((source, transfer_id))
+        if transfer is not None:
+            transfer.last_s = time.monotonic()
+
+    def is_catching_up(self) -> bool:
+        """Return true if a message waits for a body whose sender is not silent."""
+        now = time.monotonic()
+        return any(each.waiting and now - each.last_s < PAUSE_S for each in self._transfers.values())
 
     def fail(self, source: str, transfer_id: str, reason: str) -> None:
         """End a transfer with an error, and call its callbacks."""

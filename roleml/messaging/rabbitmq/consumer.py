@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -21,7 +22,7 @@ from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.errors import PRECONDITION_FAILED, name_taken, reply_code
 from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
-from roleml.messaging.rabbitmq.prefetch import Consumers, Take
+from roleml.messaging.rabbitmq.prefetch import Consumers, Schedule, Take
 from roleml.messaging.rabbitmq.process import Process
 from roleml.messaging.rabbitmq.redeliveries import Acks
 from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one
@@ -33,6 +34,8 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 _NOTHING = Endpoint()
 #: The maximum prefetch count of AMQP.
 MOST_HELD = 65_535
+#: The interval of checks whether a window may grow again.
+CATCH_UP_CHECK_S = 0.1
 
 
 class Consumer:
@@ -165,7 +168,7 @@ class Consumer:
         widest = MOST_HELD if on_cluster else 0
         self._consumers = Consumers(channel, self._acks, self._process.line, self._operations, widest)
         inbox, tag = self._queue_and_tag(OWN_ENDPOINT, Kind.TASK)
-        has_window = self._process.line.is_unsteady and not on_cluster
+        has_window = self._process.line.is_unsteady
         take = self._prepare(inbox, tag, has_window=has_window)
         if on_cluster:
             yield from self._take_name(admin, again=again)
@@ -178,7 +181,7 @@ class Consumer:
                 old=self._operations.old_queues,
                 label=self._connection.label,
             )
-        if has_window:  # its consumers cannot be exclusive, but still keep an exclusive one out
+        if has_window and not on_cluster:  # its consumers are not exclusive, but keep an exclusive one out
             declared = yield partial(admin.queue_declare, inbox, passive=True)
             if declared.method.consumer_count:
                 raise name_taken(me)
@@ -247,10 +250,17 @@ class Consumer:
 
     # sequences of operations
 
-    def _prepare(self, queue: str, tag: str, *, has_window: bool) -> Take:
+    def _prepare(self, queue: str, tag: str, *, has_window: bool, schedule: Schedule | None = None) -> Take:
         return self._consumers.prepare(
-            queue, tag, partial(self._inbound.take, self._acks), has_window=has_window
+            queue, tag, partial(self._inbound.take, self._acks), has_window=has_window, schedule=schedule
         )
+
+    def _after_missing_bodies(self, widen: Callable[[], None]) -> None:
+        """Admit more tasks once the missing bodies are here. They would use up each connection otherwise."""
+        if self._process.chunks.is_catching_up():
+            self._connection.later(CATCH_UP_CHECK_S, partial(self._after_missing_bodies, widen))
+        else:
+            widen()
 
     def _consumes(self, tag: str) -> bool:
         """Return true if this queue is consumed already, since all queues were declared again."""
@@ -284,8 +294,11 @@ class Consumer:
             return
         if self._consumes(tag):
             return
-        # On a cluster, this queue has no chunks.
-        take = self._prepare(queue, tag, has_window=not self._connection.on_cluster)
+        if self._connection.on_cluster:  # this queue has no chunks, but its whole tasks compete with them
+            is_unsteady = self._process.line.is_unsteady
+            take = self._prepare(queue, tag, has_window=is_unsteady, schedule=self._after_missing_bodies)
+        else:
+            take = self._prepare(queue, tag, has_window=True)
         self._inbound.early_requests.open(name, tag)
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)

@@ -80,6 +80,15 @@ class Handover:
         else:
             self._receiver.deliver(message.envelope, body)
 
+    def waiting_tasks(self) -> list[Incoming]:
+        """Return the tasks that wait here, and are not cancelled."""
+        return [
+            message
+            for waiting in self._waiting.values()
+            for message in waiting
+            if message.envelope.kind is Kind.TASK and self._ledger.held(message.request) is not None
+        ]
+
     def attach_body(self, message: Incoming, transfer: Transfer) -> Incoming:
         """Return a message with its complete body. The sender of a huge one learns how it has travelled."""
         if len(transfer.data) > FAST_FROM_BYTES:

@@ -50,6 +50,8 @@ class Inbound:
         operations: Operations,
         process_chunks: Chunks,
         line: Line,
+        *,
+        callers_repeat_tasks: bool = False,
     ) -> None:
         """``process_chunks`` has the bodies of service requests to all actors of the process."""
         self._validator = validator
@@ -60,7 +62,15 @@ class Inbound:
         self._chunks: defaultdict[str, Chunks] = defaultdict(Chunks)
         self.handover = Handover(name, validator, ledger, outbound, receiver, connection, process_chunks)
         self.tasks = ArrivingTasks(
-            name, ledger, outbound, self.handover, connection, operations, self._chunks, line
+            name,
+            ledger,
+            outbound,
+            self.handover,
+            connection,
+            operations,
+            self._chunks,
+            line,
+            callers_repeat_tasks=callers_repeat_tasks,
         )
         self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
         self.redelivered = 0
@@ -117,7 +127,7 @@ class Inbound:
         chunk = Chunk.of(headers)
         if chunk is None or chunk.number == 0:
             chunks.drop_stalled(ABANDONED_S)
-        self._line.chunk_bytes += len(body)
+        self._line.record_chunk(len(body))
         if topology.is_task_key(method.routing_key):
             acks.hold(method.delivery_tag)
             self.tasks.settle_chunks(chunks.add(source, headers, body, method.delivery_tag), acks)

@@ -8,6 +8,7 @@
       |                                 | -- Check, to itself, while the body is incomplete
       | <-- Resend -------------------- |    these only if the sender keeps the body
       | --- Chunks again, or Lost ----> |
+      | --- Sending, while they wait -> |
       | <-- Receiving, now and then --- |
       | <-- Arrived ------------------- |
 
@@ -146,6 +147,12 @@ class Resend(NamedTuple):
     attempt: str = ""
 
 
+class Sending(NamedTuple):
+    """The answer to a repeated `Resend` whose chunks have not all left, as behind other uploads."""
+
+    transfer: str
+
+
 class Receiving(NamedTuple):
     """A receiver's note that it is still downloading, so the sender should keep the bodies for it."""
 
@@ -170,12 +177,13 @@ class Speed(NamedTuple):
     is_fast: bool
 
 
-Note = Speed | Check | Resend | Receiving | Lost | Arrived
+Note = Speed | Check | Resend | Sending | Receiving | Lost | Arrived
 
 #: note -> the header and the type of each of its fields. The first header identifies the note.
 _NOTES: dict[type[Note], dict[str, type]] = {
     Check: {"complete": str, "of": str, "size": int},
     Resend: {"wanted": str, "of": str, "index": int, "attempt": str},
+    Sending: {"sending": str},
     Receiving: {"receiving": str},
     Lost: {"lost": str},
     Arrived: {"arrived": str},

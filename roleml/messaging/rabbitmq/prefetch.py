@@ -1,7 +1,7 @@
 """The consumers of a channel, with limits for what the broker sends ahead.
 
 AMQP fixes the prefetch count of a consumer at its start. So a `Window` grows by a further consumer of the
-same queue. A classic queue keeps its order among the consumers of one channel.
+same queue. A queue keeps its order among the consumers of one channel.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from roleml.messaging.rabbitmq.steps import Steps, consume, together
 
 #: pika's callback for a delivery
 Take = Callable[[Any, Any, Any, bytes], None]
+#: calls its argument when a window may grow
+Schedule = Callable[[Callable[[], None]], None]
 
 
 class Consumers:
@@ -37,20 +39,22 @@ class Consumers:
         #: the tag of a queue's first consumer -> those of the further ones
         self._further: dict[str, list[str]] = {}
 
-    def prepare(self, queue: str, tag: str, take: Take, *, has_window: bool) -> Take:
+    def prepare(
+        self, queue: str, tag: str, take: Take, *, has_window: bool, schedule: Schedule | None = None
+    ) -> Take:
         """Set the limit for the channel's next consumer, and return the callback that it must use.
 
         This takes a round trip, beside which other channels can work. An exclusive consumer has no window.
         """
         self._set_prefetch(self._line.first_window if has_window else self._widest)
-        return self._through_window(queue, tag, take) if has_window else take
+        return self._through_window(queue, tag, take, schedule) if has_window else take
 
     def cancel(self, tag: str) -> Steps:
         """Stop consuming a queue."""
         tags = [*self._further.pop(tag, ()), tag]
         yield together(*(partial(self._channel.basic_cancel, each) for each in tags))
 
-    def _through_window(self, queue: str, tag: str, take: Take) -> Take:
+    def _through_window(self, queue: str, tag: str, take: Take, schedule: Schedule | None) -> Take:
         further = self._further[tag] = []
 
         def add_consumer(prefetch: int | None, _: pika.channel.Channel) -> Steps:
@@ -60,7 +64,11 @@ class Consumers:
                 yield from consume(self._channel, queue, window.take, consumer_tag=further[-1])
 
         def widen(prefetch: int | None) -> None:
-            self._operations.begin(partial(add_consumer, prefetch), check_widened)
+            begin = partial(self._operations.begin, partial(add_consumer, prefetch), check_widened)
+            if schedule is None:
+                begin()
+            else:
+                schedule(begin)
 
         def check_widened(error: BaseException | None) -> None:
             if error is not None and self._channel.is_open:  # a full window would block the queue

@@ -35,6 +35,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
     Note,
     Receiving,
     Resend,
+    Sending,
     Speed,
     has_transfer,
     is_kept,
@@ -308,6 +309,8 @@ class Process:
                     self.publisher.publish(note_to(owner, source, request))
             case Resend():
                 self.uploads.send_again(source, note)
+            case Sending(transfer):
+                self.chunks.prolong(source, transfer)
             case Receiving():
                 self.uploads.prolong(source)
             case Speed(is_fast):
@@ -322,7 +325,7 @@ class Process:
             self.publisher.publish(note_to(actor, actor, check))
 
     def _take_chunk(self, source: str, delivery: Delivery, body: bytes) -> None:
-        self.line.chunk_bytes += len(body)
+        self.line.record_chunk(len(body))
         if not self._watches_chunks:
             self._watches_chunks = True
             self.consuming.after(STALLED_S / 4, self._review_chunks)

@@ -273,10 +273,12 @@ FIRST_WINDOW, FIRST_UNSTEADY_WINDOW = 4, 2
 LARGEST_WINDOW = 256
 #: So is one through which this number of small messages has passed in a row, in this time.
 BUSY_MESSAGES, BUSY_S = 64, 30.0
+#: A line is narrow if this number of chunks in a row have each arrived below this rate, 400 kbit/s.
+NARROW_CHUNKS, NARROW_BYTES_PER_S = 2, 50_000
 
 
 class Line:
-    """What a process has learned from the losses of its consuming connection."""
+    """What a process has learned from the chunks on its consuming connection, and from its losses."""
 
     def __init__(self) -> None:
         #: the size of the chunks that have arrived on this connection
@@ -284,11 +286,24 @@ class Line:
         self._earlier_chunk_bytes = 0
         self._lost_s = -math.inf
         self._unsteady_until_s = -math.inf
+        #: the last two losses of connections that had carried chunks
+        self._cuts_s = deque([-math.inf] * 2, maxlen=2)
+        self._last_chunk_s = -math.inf
+        self._slow_chunks = 0
+
+    def record_chunk(self, nbytes: int) -> None:
+        now = time.monotonic()
+        is_slow = now - self._last_chunk_s > nbytes / NARROW_BYTES_PER_S
+        self._slow_chunks = self._slow_chunks + 1 if is_slow else 0
+        self._last_chunk_s = now
+        self.chunk_bytes += nbytes
 
     def record_loss(self) -> None:
         now = time.monotonic()
         if self.chunk_bytes or now - self._lost_s < STEADY_AFTER_S:
             self._unsteady_until_s = now + STEADY_AFTER_S
+        if self.chunk_bytes:
+            self._cuts_s.append(now)
         self._lost_s = now
         self._earlier_chunk_bytes = self.chunk_bytes
         self.chunk_bytes = 0
@@ -297,6 +312,16 @@ class Line:
     def is_unsteady(self) -> bool:
         """True if it has lately lost a connection that had carried chunks, or two of any kind."""
         return time.monotonic() < self._unsteady_until_s
+
+    @property
+    def keeps_breaking(self) -> bool:
+        """True if it has lately lost two connections that had carried chunks."""
+        return time.monotonic() - self._cuts_s[0] < STEADY_AFTER_S
+
+    @property
+    def is_narrow(self) -> bool:
+        """True if it is so slow that the broker may hang up, unless a `Window` stays small."""
+        return self._slow_chunks >= NARROW_CHUNKS
 
     @property
     def first_window(self) -> int:

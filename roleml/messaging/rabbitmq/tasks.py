@@ -11,9 +11,10 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
                            the death in its header ``crashes``, and runs the copy.
     the third one dies     The task goes to the dead-letter queue, and its caller gets an error.
 
-The chunks of a large body stay in the queue with their task, unless a second download would be costly: on a
-slow or unsteady line, and during the upload of a large result. The next process then gets the body from the
-caller's spare copy.
+The chunks of a large body stay in the queue with their task, so that it survives both its caller and its
+callee. They leave earlier if the task might otherwise never finish: after a cut in their download, on a line
+that is narrow or keeps breaking, and during the upload of a large result. If restarted callers repeat their
+tasks, any slow or unsteady line is reason enough. The next process then needs the caller's spare copy.
 
 A copy is behind the tasks that were sent later. So its header ``requeued`` counts how often this happened,
 and the `Backlog` of the next process restores the order. The `Ledger` of `redeliveries` tells the cases
@@ -42,7 +43,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
-from roleml.messaging.rabbitmq.redeliveries import Acks, Decision, Held, Ledger, Line
+from roleml.messaging.rabbitmq.redeliveries import NARROW_CHUNKS, Acks, Decision, Held, Ledger, Line
 from roleml.messaging.rabbitmq.validation import Incoming
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -66,6 +67,8 @@ class ArrivingTasks:
         operations: Operations,
         chunks: defaultdict[str, Chunks],
         line: Line,
+        *,
+        callers_repeat_tasks: bool,
     ) -> None:
         self._name = name
         self._ledger = ledger
@@ -75,16 +78,23 @@ class ArrivingTasks:
         self._operations = operations
         self._chunks = chunks
         self._line = line
+        self._callers_repeat_tasks = callers_repeat_tasks
         self._backlogs: dict[str, Backlog] = {}
 
     def settle_chunks(self, transfer: Transfer, acks: Acks) -> None:
         """Acknowledge the chunks of a task that have arrived, unless the broker should keep them."""
+        if self._callers_repeat_tasks:
+            expects_cut, is_slow = self._line.is_unsteady, transfer.is_slow
+        else:
+            expects_cut = self._line.keeps_breaking or transfer.gauge.attempt > 1
+            # Only the beginning counts, so that later pauses of the sender are not taken for a narrow line.
+            is_slow = transfer.next_index == NARROW_CHUNKS + 1 and self._line.is_narrow
         is_useless = not transfer.next_index  # the beginning was acknowledged earlier
-        relies_on_spare = transfer.kept and (transfer.has_caller or self._line.is_unsteady)
+        relies_on_spare = transfer.kept and (transfer.has_caller or expects_cut)
         if is_useless or relies_on_spare or transfer.gauge.attempt > MOST_FULL_DOWNLOADS:
             acks.release(transfer.tags)
             transfer.tags = []
-        elif transfer.kept and transfer.has_caller is None and transfer.is_slow:
+        elif transfer.kept and transfer.has_caller is None and is_slow:
             transfer.has_caller = False
             tags = transfer.tags  # a new channel gets another list
 
@@ -155,10 +165,17 @@ class ArrivingTasks:
         acks.release([method.delivery_tag])
         backlog = self._backlogs.get(method.consumer_tag)
         for same in backlog.cancel(cancellation.envelope) if backlog is not None else ():
-            self._outbound.fail(same, f"{same.where} was cancelled through another call with the same key")
+            self._fail_as_cancelled(same)
             if self._ledger.held(request := (same.source[0], same.id)) is None:  # its copy is on the way
                 self._ledger.cancel(request)
+        for task in self._handover.waiting_tasks():
+            if _is_same_task(task.envelope, cancellation.envelope):
+                self._fail_as_cancelled(task.envelope)
+                self._ledger.cancel(task.request)
         self._handover.deliver_now(cancellation)
+
+    def _fail_as_cancelled(self, task: Envelope) -> None:
+        self._outbound.fail(task, f"{task.where} was cancelled through another call with the same key")
 
     def give_back(self) -> None:
         """Requeue the tasks without a result, in order: the next process of this actor runs them.

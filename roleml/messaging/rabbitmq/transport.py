@@ -91,6 +91,7 @@ class RabbitTransport(Transport):
             operations,
             process.chunks,
             process.line,
+            callers_repeat_tasks=self.callers_repeat_tasks,
         )
         self._consumer = Consumer(name, process, self._inbound, operations, stop)
         is_provisioned = self._parsed.identity_of(name) is not None

@@ -13,7 +13,7 @@ from roleml.messaging.codec import Body
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import STALLED_S, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
-from roleml.messaging.rabbitmq.large_bodies import Lost, Resend
+from roleml.messaging.rabbitmq.large_bodies import Lost, Resend, Sending
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.shared.deadline import StopDeadline
@@ -31,6 +31,15 @@ ARRIVAL_S = 0.5
 
 #: (receiver of a message, id of its request)
 Use = tuple[str, str]
+
+
+@dataclass(eq=False)
+class Served:
+    """A request for chunks that is being answered."""
+
+    request: Resend
+    #: whether some of its chunks have yet to reach the broker
+    is_uploading: bool = False
 
 
 @dataclass(eq=False)
@@ -55,7 +64,7 @@ class Kept:
     #: the last sign that a receiver needs it
     needed_s: float = math.inf
     #: actor -> its latest request, whose chunks are on their way
-    served: dict[str, Resend] = field(default_factory=dict)
+    served: dict[str, Served] = field(default_factory=dict)
 
     def is_for(self, actor: str) -> bool:
         """Return true if the actor may get it. Only subscribers know the id of an event's body."""
@@ -165,26 +174,40 @@ class Uploads:
         if kept is None or kept.owner != request.owner or not kept.is_for(receiver):
             self._publisher.publish(note_to(receiver, request.owner, Lost(request.transfer)))
             return
-        with self._lock:
-            served = kept.served.get(receiver)
-            if kept.body is None or (served is not None and served.attempt == request.attempt):
-                return
-            kept.served[receiver] = request
-        send = partial(self._send_again, kept, kept.body, receiver, request)
-        threading.Thread(target=send, name="roleml-upload", daemon=True).start()
+        if kept.body is None:
+            return
+        self.prolong(receiver)
+        served = kept.served.get(receiver)
+        if served is None or served.request.attempt != request.attempt:
+            with self._lock:
+                served = kept.served[receiver] = Served(request)
+            send = partial(self._send_again, kept, kept.body, receiver, served)
+            threading.Thread(target=send, name="roleml-upload", daemon=True).start()
+        elif served.is_uploading:
+            self._publisher.publish(note_to(receiver, kept.owner, Sending(request.transfer)))
 
-    def _send_again(self, kept: Kept, body: Body, receiver: str, request: Resend) -> None:
+    def _send_again(self, kept: Kept, body: Body, receiver: str, served: Served) -> None:
+        request = served.request
+
         def end_attempt(_: object = None) -> None:
             with self._lock:
-                if kept.served.get(receiver) is request:
+                if kept.served.get(receiver) is served:
                     del kept.served[receiver]
 
+        def end_upload() -> None:
+            served.is_uploading = False
+            if not request.attempt:  # the next request of an earlier release may follow a new loss
+                end_attempt()
+
         key, uses = topology.process_key(receiver), {receiver: kept.uses.get(receiver, 1)}
-        for chunk, content in split(body, request.transfer, first=request.first, is_fast=kept.is_fast):
-            if kept.served.get(receiver) is not request:
-                return
+        missing = split(body, request.transfer, first=request.first, is_fast=kept.is_fast)
+        following = next(missing, None)
+        served.is_uploading = following is not None
+        while following is not None and kept.served.get(receiver) is served:
+            chunk, content = following
+            following = next(missing, None)
             headers = chunk._replace(kept=True, uses=uses).headers(kept.owner)
             message = Outgoing(topology.CALL, key, headers, content, on_unroutable=end_attempt)
+            if following is None:
+                message.on_confirm = end_upload
             self._publisher.publish(message, stop=StopDeadline())
-        if not request.attempt:  # the next request of an earlier release may follow a new loss
-            end_attempt()

@@ -163,3 +163,15 @@ def test_an_error_of_our_own_fails_one_request_and_does_not_reach_the_connection
     assert caplog.records[0].exc_info[0] is OSError
     me.request("2")
     assert me.ids == ["2"]
+
+
+@pytest.mark.parametrize("cancelled_id", ["1", "another call with its key"])
+def test_a_task_that_is_cancelled_while_it_waits_for_the_spare_copy_does_not_run(cancelled_id: str) -> None:
+    me = Callee()
+    task = Envelope(Kind.TASK, "1", ("you", "x"), ("me", "r"), "c", key="k")
+    tag = me.receive(task, transfer="t", size=SIZE, spare=1)
+    me.receive(task._replace(kind=Kind.CANCEL, id=cancelled_id))
+    me.chunk(0, FRAME)
+    assert [envelope.kind for envelope, _ in me.delivered] == [Kind.CANCEL]
+    assert tag in me.acked
+    assert len(me.failures) == (cancelled_id != task.id)

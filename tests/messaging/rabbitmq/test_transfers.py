@@ -38,6 +38,10 @@ def keep(me: Place, name: str, receivers: str, **more: Any) -> None:
     me.uploads.keep(name, Codec().encode(bytes(200_000)))
 
 
+def sent_chunks(me: Place) -> list[int]:
+    return [message.headers["index"] for message in me.sent if message.body]
+
+
 def test_a_body_is_kept_while_a_receiver_downloads_and_that_of_a_task_until_all_results(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -77,4 +81,19 @@ def test_chunks_are_sent_again_only_after_a_known_loss(monkeypatch: pytest.Monke
     me.sent[-1].returned = True
     me.sent[-1].settle()
     me.uploads.send_again("a", Resend("t", "me", 3, "second"))
-    assert [message.headers["index"] for message in me.sent] == [1, 2, 3, 3, 3]
+    assert sent_chunks(me) == [1, 2, 3, 3, 3]
+
+
+def test_the_repeated_requests_of_an_earlier_release_wait_for_the_upload(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    me = Place("me")
+    monkeypatch.setattr(uploads, "threading", Mock(Thread=lambda target, **_: Mock(start=target)))
+    keep(me, "t", "a")
+    for first in (1, 1, 2):
+        me.uploads.send_again("a", Resend("t", "me", first))
+    assert sent_chunks(me) == [1, 2, 3]
+    for message in me.sent:
+        message.settle()
+    me.uploads.send_again("a", Resend("t", "me", 3))
+    assert sent_chunks(me) == [1, 2, 3, 3]
