@@ -60,8 +60,8 @@ class Stats(NamedTuple):
     """The number of messages that the broker had delivered before, to this process or an earlier one."""
     leaving: Sequence[TransferProgress] = ()
     """Large payloads that the broker has not confirmed in full."""
-    confirmed_bytes: int = 0
-    """The size of all bodies and chunks of the actor's process that a remote broker has confirmed."""
+    published_bytes: int = 0
+    """The size of all bodies and chunks that the actor's process has put on the line to its broker."""
 
 
 class RollCall(NamedTuple):

@@ -85,8 +85,8 @@ def test_the_terminal_and_the_log_name_the_sender_and_not_its_waiting_receiver()
     assert transfer_lines(dict.fromkeys("abcdefg", TEXT))[4:] == ["3 more are sending or receiving"]
 
 
-def test_the_owner_sees_the_confirmed_bytes_and_a_transfer_while_it_lasts(tmp_path):
-    assert activity_of("client1", sent={"nbytes": 12}, confirmed_bytes=5).nbytes == 5
+def test_the_owner_sees_the_published_bytes_and_a_transfer_while_it_lasts(tmp_path):
+    assert activity_of("client1", sent={"nbytes": 12}, published_bytes=5).nbytes == 5
     record = SiteRecord(tmp_path)
     run = SiteRun("1", 1, "alice", "study", "", "running")
     record.show_transfer(1, TEXT)

@@ -77,7 +77,7 @@ class Reports:
             "missed_events": self.events.losses.counts(),
             "missing_members": self.starting.missing()[:MOST_WAITING],
             "leaving": [each._asdict() for each in received.leaving],
-            "confirmed_bytes": received.confirmed_bytes,
+            "published_bytes": received.published_bytes,
         }
         return {
             "actor": self.ctx.profile.name,
@@ -307,7 +307,7 @@ _OPTIONAL = {
     "missed_events": _list(_record(role=_text, source=_text, channel=_text, number=_number, exact=_number)),
     "missing_members": _list(_text),
     "leaving": _list(_transfer),
-    "confirmed_bytes": _number,
+    "published_bytes": _number,
 }
 
 

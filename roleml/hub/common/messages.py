@@ -50,7 +50,7 @@ class Activity:
     #: only from the server: a text such as `round 3/10`, and the last metrics
     position: str = ""
     metrics: dict[str, float] = field(default_factory=dict)
-    #: the size of this process's messages, as far as the broker has confirmed them
+    #: the size of this process's messages, as far as it has put them on the line
     nbytes: int = 0
     #: true if the site's data differ from those with which the run began
     data_changed: bool = False

@@ -126,8 +126,8 @@ class Reporter:
 
 
 def _bytes_sent(reports: Iterable[Mapping[str, Any]]) -> int:
-    """Return the bytes that the broker has confirmed. The actors of a process share this count."""
-    return max((each.get("confirmed_bytes", 0) for each in reports), default=0)
+    """Return the bytes that may have left, even if unconfirmed. The actors of a process share this count."""
+    return max((each.get("published_bytes", 0) for each in reports), default=0)
 
 
 def _usage() -> tuple[float, float]:

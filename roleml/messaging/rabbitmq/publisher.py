@@ -169,8 +169,8 @@ class Publisher:
         self._bytes = 0
         #: the total size of the confirmed large messages, which shows progress on a slow line
         self.confirmed_bytes = 0
-        #: the same for messages of any size
-        self.all_confirmed_bytes = 0
+        #: the total size of the messages that were given to a connection, each counted once
+        self.published_bytes = 0
         self._room = threading.Condition()
         self._waiting = 0
         self._stopped = False
@@ -306,6 +306,7 @@ class Publisher:
             message.returned = message.refused = False
             if not message.message_id:
                 self._count += 1
+                self.published_bytes += len(message.body)
                 message.message_id = f"{self._boot}-{self._count}"
             self._tag += 1
             self._unconfirmed[self._tag] = message
@@ -335,7 +336,6 @@ class Publisher:
             done.append(message)
         large = 0
         for message in done:
-            self.all_confirmed_bytes += len(message.body)
             if message.gauge is not None:
                 message.gauge.advance(len(message.body))
             if len(message.body) > LARGE_BYTES:

@@ -214,5 +214,5 @@ class RabbitTransport(Transport):
             rejected,
             self._inbound.redelivered,
             self._outbound.leaving(),
-            process.publisher.all_confirmed_bytes,
+            process.publisher.published_bytes,
         )
