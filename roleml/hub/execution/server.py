@@ -181,7 +181,9 @@ class Server(ExitStack):
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         hosts = self._assignment.hosts
         first_facts = in_background(
-            lambda: _ask_for_site_facts(conductor, self._online_in(recording.actor.reports_of(hosts)))
+            lambda: _ask_for_site_facts(
+                conductor, self._online_in(recording.actor.reports_of(hosts, timeout_s))
+            )
         )
         recording.follow(configs, timeout_s)
         recording.catch_up(hosts, partial(last_entries, conductor))
@@ -190,7 +192,7 @@ class Server(ExitStack):
         logs_due_s = time.monotonic() + LAST_LOGS_S
         recording.stop_watching()
         time.sleep(max(0.0, logs_due_s - time.monotonic()))
-        last_reports = in_background(recording.actor.reports_of, configs)
+        last_reports = in_background(recording.actor.reports_of, configs, timeout_s)
         recording.finish(timeout_s)
         answers = last_reports.result()
         needed = configs if self._assignment.waits else self._actors  # otherwise, sites may fail
