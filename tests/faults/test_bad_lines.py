@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from roleml.runs.account.stored import StoredAccount
+from roleml.runs.reading.reader import Reader
 from tests.faults.consortium import ROWS, Consortium
 from tests.faults.proxy import Proxy
 from tests.tutorial import TUTORIAL, check_tutorial
@@ -73,7 +74,7 @@ if LONG:
         with capsys.disabled():
             sys.stdout.write(f"\n{seconds:.0f} s; ratios: time {time_ratio:.2f}, bytes {byte_ratios}\n")
         np.testing.assert_array_equal(weights_of(run), expected)
-        assert dict(run.contributions) == dict.fromkeys(ROWS, 3)
+        assert Reader(run.folder).read().result.contributions == dict.fromkeys(ROWS, 3)
         assert breaking.resets >= 7
         assert max(carried) <= 1.25 * least_bytes
 

@@ -192,7 +192,7 @@ class Server(ExitStack):
         logs_due_s = time.monotonic() + LAST_LOGS_S
         recording.stop_watching()
         time.sleep(max(0.0, logs_due_s - time.monotonic()))
-        last_reports = in_background(recording.actor.reports_of, configs, timeout_s)
+        last_reports = in_background(ask_for_reports, configs)
         recording.finish(timeout_s)
         answers = last_reports.result()
         needed = configs if self._assignment.waits else self._actors  # otherwise, sites may fail
