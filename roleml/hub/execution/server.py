@@ -180,10 +180,9 @@ class Server(ExitStack):
         conductor = conductor_of(self._actors[CONDUCTOR])
         timeout_s = RECORDER_S if self._assignment.waits else HURRIED_S
         hosts = self._assignment.hosts
+        ask_for_reports = partial(recording.actor.reports_of, timeout_s=timeout_s)
         first_facts = in_background(
-            lambda: _ask_for_site_facts(
-                conductor, self._online_in(recording.actor.reports_of(hosts, timeout_s))
-            )
+            lambda: _ask_for_site_facts(conductor, self._online_in(ask_for_reports(hosts)))
         )
         recording.follow(configs, timeout_s)
         recording.catch_up(hosts, partial(last_entries, conductor))
