@@ -16,14 +16,14 @@ except (AttributeError, TypeError, OSError):
     _malloc_trim = None
 
 
-def reuse_freed_memory() -> None:
-    """Let each thread keep up to 32 MiB of freed memory, so that its next training step can reuse it.
+def reuse_freed_memory(block_bytes: int = _LARGEST_REUSED_BYTES) -> None:
+    """Let each thread keep two such blocks of freed memory, for example for its next training step.
 
     Otherwise, the activations of each step go back to the system, and the next step has a page fault for each
     of their pages. The allocator keeps twice as much as the largest block that has been freed so far: see the
     "dynamic mmap threshold" in mallopt(3). It does not adapt if the user has set its limits.
     """
-    bytes(_LARGEST_REUSED_BYTES)  # its pages are never touched, so it takes no memory
+    bytes(block_bytes)  # its pages are never touched, so it takes no memory
 
 
 def return_freed_memory() -> None:

@@ -23,7 +23,7 @@ from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError, MsgConnectionError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.bindings import Bindings, Subscriptions
-from roleml.messaging.rabbitmq.chunks import STALLED_S, WHOLE_BYTES, Chunks, note_to
+from roleml.messaging.rabbitmq.chunks import FAST_CHUNK_BYTES, STALLED_S, WHOLE_BYTES, Chunks, note_to
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.headers import MalformedError
@@ -53,6 +53,7 @@ from roleml.messaging.rabbitmq.uploads import Uploads
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver
+from roleml.shared.allocator import reuse_freed_memory
 from roleml.shared.deadline import StopDeadline
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -120,6 +121,7 @@ class Process:
 
     def start(self) -> None:
         """Connect. Raises ``MsgConnectionError``."""
+        reuse_freed_memory(2 * FAST_CHUNK_BYTES)  # otherwise, pika's copies of each chunk cause page faults
         self.consuming.begin_connecting(self)
         try:
             self.publishing.start(self.publisher)
