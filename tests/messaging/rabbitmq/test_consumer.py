@@ -138,7 +138,9 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Mock:
         "Inbound": "inbound",
         "Outbound": "out",
     }.items():
-        monkeypatch.setattr(transport, name, Mock(side_effect=lambda *_, part=part: getattr(parts, part)))
+        monkeypatch.setattr(
+            transport, name, Mock(side_effect=lambda *_, part=part, **__: getattr(parts, part))
+        )
     monkeypatch.setattr(transport, "leave", parts.leave)
     return parts
 
