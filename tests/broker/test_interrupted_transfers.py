@@ -272,11 +272,17 @@ def test_a_backlog_of_whole_tasks_may_be_more_than_a_connection_carries(
     assert len(stores[1].models) == 12
 
 
-@pytest.mark.usefixtures("as_on_a_hub")
 @pytest.mark.parametrize(("caller_ends", "lost_after_bytes"), [(False, MB), (False, 2 * MB), (True, MB)])
 def test_the_next_process_gets_a_task_whose_callee_was_lost_on_a_slow_line(
-    line: Proxy, connect: Connect, broker_url: str, far_url: str, caller_ends: bool, lost_after_bytes: int
+    line: Proxy,
+    connect: Connect,
+    broker_url: str,
+    far_url: str,
+    caller_ends: bool,
+    lost_after_bytes: int,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(redeliveries, "NARROW_BYTES_PER_S", float("inf"))
     near, far = connect("near", broker_url), connect("far", far_url)
     line.freeze()
     near.send("far/role.work", content=MODEL, kind=Kind.TASK)

@@ -14,7 +14,7 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
 The chunks of a large body stay in the queue with their task, so that it survives both its caller and its
 callee. They leave earlier if the task might otherwise never finish: after a cut in their download, on a line
 that is narrow or keeps breaking, and during the upload of a large result. If restarted callers repeat their
-tasks, any slow or unsteady line is reason enough. The next process then needs the caller's spare copy.
+tasks, they leave on any line. The next process then needs the caller's spare copy.
 
 A copy is behind the tasks that were sent later. So its header ``requeued`` counts how often this happened,
 and the `Backlog` of the next process restores the order. The `Ledger` of `redeliveries` tells the cases
@@ -83,14 +83,11 @@ class ArrivingTasks:
 
     def settle_chunks(self, transfer: Transfer, acks: Acks) -> None:
         """Acknowledge the chunks of a task that have arrived, unless the broker should keep them."""
-        if self._callers_repeat_tasks:
-            expects_cut, is_slow = self._line.is_unsteady, transfer.is_slow
-        else:
-            expects_cut = self._line.keeps_breaking or transfer.gauge.attempt > 1
-            # Only the beginning counts, so that later pauses of the sender are not taken for a narrow line.
-            is_slow = transfer.next_index == NARROW_CHUNKS + 1 and self._line.is_narrow
+        expects_cut = self._line.keeps_breaking or transfer.gauge.attempt > 1
+        # Only the beginning counts, so that later pauses of the sender are not taken for a narrow line.
+        is_slow = transfer.next_index == NARROW_CHUNKS + 1 and self._line.is_narrow
         is_useless = not transfer.next_index  # the beginning was acknowledged earlier
-        relies_on_spare = transfer.kept and (transfer.has_caller or expects_cut)
+        relies_on_spare = transfer.kept and (transfer.has_caller or expects_cut or self._callers_repeat_tasks)
         if is_useless or relies_on_spare or transfer.gauge.attempt > MOST_FULL_DOWNLOADS:
             acks.release(transfer.tags)
             transfer.tags = []
