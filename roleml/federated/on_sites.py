@@ -18,6 +18,7 @@ from roleml.federated.results import Evaluated, Trained
 from roleml.hub.at_user.client import HubClient, connect
 from roleml.hub.at_user.downloads import fetch
 from roleml.hub.at_user.fetched_result import data_set_lines, summary_lines
+from roleml.hub.at_user.own_transfers import showing_upload
 from roleml.hub.at_user.packing import Draft
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
@@ -79,7 +80,8 @@ class HubCall:
                 assert preparation.first_run is not None
                 raise _error_of(preparation.first_run)
             preparation.note_min_count(client)
-            number = client.submit(submission)
+            with showing_upload(client, self._say):
+                number = client.submit(submission)
             if number is None:
                 raise MsgConnectionError(
                     "the hub has gone offline, and the broker stores the run; when the hub is back, "
@@ -108,7 +110,7 @@ class HubCall:
                 if view.state != "finished" and not (view.state == "stopped" and view.position):
                     raise _error_of(view)
                 try:
-                    _, stored = fetch(client, number, self.output, notes.lines, notes.caveats)
+                    _, stored = fetch(client, number, self.output, notes.lines, notes.caveats, self._say)
                     break
                 except MsgConnectionError:  # `watch` returns when the hub is back
                     continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import queue
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -10,7 +11,8 @@ from rich.console import Console
 
 from roleml.cli.progress.live import picture
 from roleml.hub.at_hub.views import FRESH_S, device_views, run_view
-from roleml.hub.at_user import watching
+from roleml.hub.at_user import own_transfers, watching
+from roleml.hub.at_user.downloads import RunCopy
 from roleml.hub.common.messages import HUB, Activity, Overview, RunView
 from roleml.hub.common.status_text import explain_state
 from roleml.hub.execution.activity import next_activity
@@ -20,6 +22,7 @@ from roleml.hub.ui.record_tables import run_details
 from roleml.library.recorder.progress import PlainDisplay, Progress
 from roleml.library.recorder.transfers import describe_transfers, transfer_lines
 from roleml.messaging.progress import TransferProgress
+from tests.actors import DEADLINE_S
 from tests.hub.at_hub.test_schedule import Fleet
 
 UPLOAD = TransferProgress("client1", 5_000_000, 12_000_000, 31_250, 160)._asdict()
@@ -93,3 +96,33 @@ def test_the_owner_sees_the_published_bytes_and_a_transfer_while_it_lasts(tmp_pa
     assert run_details(record, run) == [("transfer", TEXT)]
     record.show_transfer(1, "")
     assert run_details(record, run) == []
+
+
+def test_a_user_sees_the_own_upload_unless_it_is_quick(monkeypatch):
+    client = Mock(get_transfers={"leaving": [TransferProgress(**UPLOAD)]}.get)
+    said = queue.Queue()
+    with own_transfers.showing_upload(client, said.put):
+        pass
+    assert said.empty()
+    monkeypatch.setattr(own_transfers, "NOTICEABLE_S", 0.01)
+    with own_transfers.showing_upload(client, said.put):
+        assert said.get(timeout=DEADLINE_S) == f"this machine: {TEXT}"
+
+
+def test_a_user_sees_the_pieces_of_a_result_as_one_download(monkeypatch, tmp_path):
+    monkeypatch.setattr(own_transfers, "NOTICEABLE_S", 0.01)
+    said = queue.Queue()
+    arriving = []
+
+    def ask(service, offset=0, **_):
+        if service == "list-files":
+            return {"model.npz": (12_000_000, 0)}
+        if not offset:
+            return bytes(5_000_000)
+        arriving.append(TransferProgress(HUB, 1_000_000, 5_000_000))
+        assert said.get(timeout=DEADLINE_S).startswith("this machine: receiving, 6 of 12 MB, ")
+        return b""
+
+    client = Mock(ask=ask, get_transfers={"arriving": arriving}.get)
+    RunCopy(client, 1, tmp_path).update(RunView(1, "alice", "study", "finished"), said.put)
+    assert arriving

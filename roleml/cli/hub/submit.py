@@ -76,6 +76,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
     more from this machine. The options for sites replace the keys of the file's section 'fleet'.
     If a study of the sites has to find the columns first, the command waits for that study.
     """
+    from roleml.hub.at_user.own_transfers import showing_upload
     from roleml.hub.at_user.shown_notes import ShownNotes
     from roleml.hub.common.status_text import state_and_refusals
 
@@ -85,7 +86,8 @@ def run_submit(arguments: argparse.Namespace) -> int:
         submission = complete(client)
         if submission is None:
             return 1
-        number = client.submit(submission)
+        with showing_upload(client, say):
+            number = client.submit(submission)
         if number is None:
             say("the hub is offline; the broker stores the run, which gets its id when the hub is back")
             return 3 if arguments.watch else 0
@@ -173,7 +175,7 @@ def _watch_until_result(client: HubClient, number: int) -> int:
     view = watch(client, number, say)
     while view.state == "finished":
         with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):
-            if RunCopy(client, number, Path(folder), REPORTED).update(view):
+            if RunCopy(client, number, Path(folder), REPORTED).update(view, say):
                 say_result(Reader(Path(folder)).read())
             break
         view = watch(client, number, say)  # it returns when the hub is back

@@ -68,7 +68,7 @@ def run_fetch(arguments: argparse.Namespace) -> int:
     from roleml.runs.run import BEST_SO_FAR, Run
 
     with connected(arguments) as client:
-        view, stored = fetch(client, arguments.number, arguments.output)
+        view, stored = fetch(client, arguments.number, arguments.output, say=say)
     folder = stored.folder
     if view.state == "finished":
         say_result(stored)

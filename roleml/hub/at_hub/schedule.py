@@ -312,9 +312,9 @@ class Schedule:
     def end(self, ticket: Ticket, state: str, reason: str, now: float) -> None:
         """Give an open run its final state, and forget the oldest ended runs beyond `KEPT_RUNS`."""
         ticket.last = self.activity(HUB, ticket)
-        ticket.present = len(self.present(ticket))
         if not ticket.last.has_all_sites:  # otherwise, a site has left only after its work
             ticket.ended_without = self._absent_hosts(ticket)
+        ticket.present = sum(name not in ticket.ended_without for name in ticket.hosts.values())
         ticket.state = state
         ticket.reason = reason
         ticket.ended = now

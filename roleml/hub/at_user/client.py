@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Literal
 
 from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.reports import transfers_in
 from roleml.core.context import ActorProfile, Context
 from roleml.core.role.base import Role
 from roleml.core.role.exceptions import (
@@ -22,6 +23,7 @@ from roleml.hub.common.record import Line
 from roleml.hub.common.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session
+from roleml.messaging.progress import TransferProgress
 from roleml.shared.usage import CommandError
 
 POLL_S = 0.5
@@ -89,6 +91,11 @@ class HubClient(Role):
         while not until(view := self.view(number)) and time.monotonic() < end_s:
             time.sleep(POLL_S)
         return view
+
+    def get_transfers(self, direction: Literal["arriving", "leaving"]) -> list[TransferProgress]:
+        """Return the large payloads that are on their way to or from this user, without asking the hub."""
+        assert isinstance(self.base, BaseActor)
+        return transfers_in(self.base.report(), direction)
 
     def ask(self, service: str, **args: Any) -> Any:
         """Call a service of `roleml.hub.at_hub.role.Hub`."""

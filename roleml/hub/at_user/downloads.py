@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from roleml.hub.at_user.client import HubClient
+from roleml.hub.at_user.own_transfers import SayLine, showing_download
 from roleml.hub.at_user.shown_notes import caveats_in_notes
 from roleml.hub.common.messages import CHUNK_BYTES, HUB, OPEN, RunView
 from roleml.hub.common.status_text import plain_error, split_failure, state_and_refusals
@@ -43,9 +44,14 @@ class RunCopy:
         self._only = only
         self.folder = folder.resolve()
         self._copied: dict[str, tuple[int, int]] = {}
+        #: the bytes that are here of each file of the current update
+        self._stored_bytes: dict[str, int] = {}
 
-    def update(self, view: RunView) -> bool:
-        """Download the files that have changed at the hub. Return False if the run has no folder yet."""
+    def update(self, view: RunView, say: SayLine | None = None) -> bool:
+        """Download the files that have changed at the hub. Return False if the run has no folder yet.
+
+        `say` shows the progress of a slow download.
+        """
         files = self._client.ask("list-files", number=self._number)
         changed = []
         for name, state in files.items():
@@ -55,7 +61,12 @@ class RunCopy:
             is_wanted = not self._only or file.suffix in self._only or name in self._only
             if is_wanted and state != self._copied.get(name):
                 changed.append(name)
-        for_each_overlapping(lambda name: self._download(name, files[name]), changed)
+        stored = self._stored_bytes = dict.fromkeys(changed, 0)
+        total = sum(files[name][0] for name in changed)
+        with (
+            showing_download(self._client, say, total, lambda: sum(stored.values())) if say else nullcontext()
+        ):
+            for_each_overlapping(lambda name: self._download(name, files[name]), changed)
         if RUN in self._copied and view.state in _STATES:  # only the hub knows why
             run = Run.read(self.folder)
             run.state = _STATES[view.state]
@@ -84,6 +95,7 @@ class RunCopy:
                 "read-file", number=self._number, name=name, offset=stream.tell()
             ):
                 stream.write(chunk)
+                self._stored_bytes[name] = stream.tell()
                 if len(chunk) < CHUNK_BYTES:
                     break
         if chunk is None:
@@ -150,10 +162,11 @@ def fetch(
     folder: Path | None = None,
     notes: Iterable[Line] = (),
     caveats: Iterable[Caveat] = (),
+    say: SayLine | None = None,
 ) -> tuple[RunView, StoredRun]:
     """Download a run, by default to `runs/hub-NUMBER-NAME`, read it, and write its report.
 
-    The run may be there already.
+    The run may be there already. `say` shows the progress of a slow download.
     `notes` and `caveats` are the submitter's, which a hub of an earlier release does not keep.
 
     Raises:
@@ -174,7 +187,7 @@ def fetch(
     if not is_same and any(folder.glob("*")):
         raise CommandError(f"{folder} is not empty; name another folder with --output")
     earlier = RunNotes.read(folder)
-    RunCopy(client, number, folder).update(view)
+    RunCopy(client, number, folder).update(view, say)
     unsent = () if view.notes else caveats
     add_notes(folder, [*earlier.lines, *notes], [*earlier.caveats, *unsent])
     stored = StoredRun.read(folder)

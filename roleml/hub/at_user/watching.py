@@ -11,6 +11,7 @@ from typing import Protocol
 
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunWarnings
+from roleml.hub.at_user.own_transfers import transfer_interval_s
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, progress_cells
 from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
@@ -19,8 +20,6 @@ from roleml.messaging.exceptions import MsgConnectionError
 
 #: The interval at which the logs of a run are searched for new warnings.
 LOGS_S = 2.0
-#: The longest time between two lines about a transfer.
-TRANSFERS_S = 60.0
 
 
 class Say(Protocol):
@@ -62,7 +61,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                     say(*lines)
                 shown_lines = lines
             if view.transfers and monotonic() > transfers_due_s:
-                transfers_due_s = monotonic() + min(max(BATCHES_S, LEAST_SHARE * view.seconds), TRANSFERS_S)
+                transfers_due_s = monotonic() + transfer_interval_s(view.seconds)
                 for line in transfer_lines(view.transfers):
                     say(line)
             shown_status = status

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from roleml.runs.account.stored import StoredAccount
+from roleml.runs.account.stored import StoredAccount, actor_of
 from roleml.runs.account.stragglers import (
     NOTABLE_S,
     slow_validator,
@@ -13,7 +13,7 @@ from roleml.runs.account.stragglers import (
     trains_slowest,
     validations_of,
 )
-from roleml.shared.accounting.notes import DOWNLOADING, UPLOADING
+from roleml.shared.accounting.notes import DOWNLOADING, UNANSWERED, UPLOADING
 from roleml.shared.collections.nested import value_at
 
 #: A line decides from this share of the time on. Transfers for cancelled calls are not even measured.
@@ -28,8 +28,8 @@ def speed_advice(
 ) -> str:
     """Return a text such as "the line of north decides the rounds; try 'updates: int8'", or "".
 
-    `options` are the recorded options of `train`. Trees, other architectures and handwritten configurations
-    may refuse these remedies, so they only get the finding.
+    `options` are the recorded options of `train`. Trees, handwritten configurations, and architectures
+    other than `server` and `hierarchy` may refuse these remedies, so they only get the finding.
     """
     if not account.rounds or any(period.asynchronous for period in account.rounds):
         return ""
@@ -37,17 +37,24 @@ def speed_advice(
     slowest = validator or next(iter(stragglers_of(account.rounds)), None)
     if slowest is None:
         return ""
+    decides_rounds = trains_slowest(account, slowest.actor)
+    if validator is not None and validator.rounds == 1 and not decides_rounds:
+        return ""  # each run has at least one validation
     download_s, upload_s, round_s = _mean_round(account)
     line_s = download_s + upload_s
     own_line_s = slowest.by_phase[DOWNLOADING] + slowest.by_phase[UPLOADING]
     is_line = line_s >= max(NOTABLE_S, _LINE_SHARE * round_s) and own_line_s >= _LINE_SHARE * slowest.seconds
 
     changes = []
-    if options.get("model") != "trees" and options.get("architecture") == "server":
+    is_server = options.get("architecture") == "server"
+    if options.get("model") != "trees" and (
+        is_server or _is_client_in_hierarchy(account, options, slowest.actor)
+    ):
         rounds = len(account.rounds)
         every = options.get("validate_every") or 1
-        needs_each_model = is_line and trains_slowest(account, slowest.actor)
-        if validator is not None and not needs_each_model and every < rounds:
+        # without a validation, the next round would wait for the same download or late upload
+        wait_would_move = decides_rounds and (is_line or _rounds_end_by_deadline(account))
+        if is_server and validator is not None and not wait_would_move and every < rounds:
             changes.append(f"'validate_every: {min(every * _VALIDATE_EVERY, rounds)}'")
         if is_line and upload_s >= _UPLOAD_SHARE * line_s:
             changes += _smaller_updates(options)
@@ -59,6 +66,20 @@ def speed_advice(
     if is_line:
         return f"the line of {name_of(slowest.actor)} decides the rounds{remedy}"
     return remedy and f"the validation waits for {name_of(slowest.actor)}{remedy}"
+
+
+def _is_client_in_hierarchy(account: StoredAccount, options: Mapping[str, Any], actor: str) -> bool:
+    """Return True if the run is a hierarchy, and the actor calls nobody, unlike an aggregator."""
+    architecture = options.get("architecture")
+    names = list(architecture) if isinstance(architecture, Mapping) else [architecture]
+    callers = {actor_of(period.source) for period in account.samples if period.kind == "call"}
+    return "hierarchy" in names and actor not in callers
+
+
+def _rounds_end_by_deadline(account: StoredAccount) -> bool:
+    """Return True if most of the wait for the slowest actor of the rounds has ended without its answer."""
+    slowest = stragglers_of(account.rounds)[0]
+    return slowest.by_phase[UNANSWERED] > slowest.seconds / 2
 
 
 def _mean_round(account: StoredAccount) -> tuple[float, float, float]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.stored import StoredAccount, actor_of
-from roleml.shared.accounting.notes import MEASUREMENT, MEASURING, QUEUED, WAITING, Step
+from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, MEASURING, QUEUED, WAITING, Step
 from roleml.shared.units import counted, precise_duration
 
 _MOST_CAUSES = 2
@@ -32,6 +32,8 @@ class Straggler:
     actor: str
     rounds: int = 0
     by_phase: dict[str, float] = field(default_factory=lambda: defaultdict(float))
+    #: the number of its rounds with a download. In the others, it may have kept the model from a validation.
+    downloads: int = 0
 
     @property
     def seconds(self) -> float:
@@ -39,8 +41,16 @@ class Straggler:
 
     @property
     def causes(self) -> str:
-        """Its longest phases, with their mean seconds in the rounds that it has decided."""
-        return _main_causes({phase: seconds / self.rounds for phase, seconds in self.by_phase.items()})
+        """Its longest phases, with their mean seconds in the rounds that it has decided.
+
+        If only some of these rounds have a download, it is given with its own mean, and their number.
+        """
+        means = {phase: seconds / self.rounds for phase, seconds in self.by_phase.items()}
+        texts = {}
+        if 0 < self.downloads < self.rounds:
+            duration = precise_duration(self.by_phase[DOWNLOADING] / self.downloads)
+            texts[DOWNLOADING] = f"{duration} {DOWNLOADING} in {self.downloads} of them"
+        return _main_causes(means, texts)
 
 
 def decider_of(period: Period) -> str:
@@ -69,6 +79,9 @@ def stragglers_of(rounds: Sequence[Period]) -> list[Straggler]:
         if actor:
             straggler = found.setdefault(actor, Straggler(actor))
             straggler.rounds += 1
+            straggler.downloads += any(
+                step.actor == actor and step.phase == DOWNLOADING for step in period.steps
+            )
             for step in period.steps:
                 if step.actor == actor and step.phase != QUEUED:
                     straggler.by_phase[step.phase] += step.seconds
@@ -153,6 +166,8 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
     total_s = sum(period.seconds for period in rounds)
     if slowest.seconds < _TELLING_SHARE * total_s:
         line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"
+    if validator is None and slowest.downloads < slowest.rounds:
+        validator = _downloading_validator(account, slowest.actor)
     if validator is not None:
         line += f"; for a validation, {validator.causes}"
     callees = account.callees
@@ -163,20 +178,31 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
     return line
 
 
+def _downloading_validator(account: StoredAccount, actor: str) -> Straggler | None:
+    """Return an actor's part in the validations, if they have waited notably for its downloads."""
+    for validator in stragglers_of(validations_of(account)):
+        download_s = validator.by_phase.get(DOWNLOADING, 0.0)
+        if validator.actor == actor and download_s >= NOTABLE_S * validator.rounds:
+            return validator
+    return None
+
+
 def _slowest_callee_line(account: StoredAccount, name_of: Callable[[str], str]) -> str:
     """Describe the actor whose calls take longest, for a run whose rounds no client decides."""
     callees = account.callees
     actor = max(sorted(callees), key=lambda name: callees[name].own_s, default=None)
     if actor is None or not callees[actor].own_s:
         return ""
-    causes = _main_causes(callees[actor].own_means())
+    causes = _main_causes(callees[actor].own_means(), {})
     return f"{name_of(actor)} takes longest for a turn: {causes}; rounds wait for no particular client"
 
 
-def _main_causes(by_phase: Mapping[str, float]) -> str:
-    """Format the longest of some phases with their seconds, as in "77 s uploading, 0.3 s training"."""
+def _main_causes(by_phase: Mapping[str, float], texts: Mapping[str, str]) -> str:
+    """Format the longest of some phases as in "77 s uploading, 0.3 s training", or with their `texts`."""
     least_s = _SMALLEST_SHARE * sum(by_phase.values())
     longest = sorted(by_phase.items(), key=lambda item: -item[1])[:_MOST_CAUSES]
     return ", ".join(
-        f"{precise_duration(seconds)} {phase}" for phase, seconds in longest if seconds >= least_s
+        texts.get(phase, f"{precise_duration(seconds)} {phase}")
+        for phase, seconds in longest
+        if seconds >= least_s
     )

@@ -455,6 +455,7 @@ def test_a_site_that_leaves_after_all_its_work_causes_no_caveat(fleet: Fleet) ->
     fleet.leave("lab1")
     fleet.tell(HUB, parts={ticket.token: Activity("finished", has_all_sites=True)})
     assert (fleet.after(), absences(fleet, ticket)) == (["finished"], [])
+    assert run_view(fleet, ticket, fleet.now).present == len(ticket.hosts)
 
 
 def test_a_site_that_hangs_in_a_download_is_named_and_does_not_block_the_queue_for_ever(fleet: Fleet) -> None:

@@ -34,6 +34,8 @@ def rounds_of(step):
             f"; try '{{secure-sum: {{bits: 32}}}}' in 'updates' if its lower 'limit' suffices, or {LONGER}",
         ),
         ({"updates": [{"secure-sum": {"bits": 32}}]}, f"; try {LONGER}"),
+        ({"architecture": "hierarchy"}, f"; try 'updates: int8', or {LONGER}"),
+        ({"architecture": {"hierarchy": {"aggregators": 2}}}, f"; try 'updates: int8', or {LONGER}"),
         ({"model": "trees"}, ""),
         ({"architecture": "mine.Split"}, ""),
     ],
@@ -70,3 +72,36 @@ def test_with_a_quorum_the_site_that_holds_up_the_validation_is_named(decider, p
     account = StoredAccount(rounds, samples, callees={"north": CalleeTimes(3, 3), "south": CalleeTimes(3)})
     assert slowest_line(account) == f"north held up 3 of 3 validations: 20 s {cause}"
     assert speed_advice(account, OPTIONS) == advice
+
+
+def validations_after(rounds, phase, seconds):
+    samples = []
+    for each in rounds:
+        samples.append(period("work", each.ended, Step("server", "measuring", seconds)))
+        samples.append(
+            period("call", each.ended, Step("north", phase, seconds, "evaluate"), purpose=MEASUREMENT)
+        )
+    return samples
+
+
+def test_a_download_is_not_averaged_over_rounds_that_have_kept_their_model():
+    rounds = rounds_of(Step("north", "uploading", 7.5))
+    rounds[0] = rounds[0]._replace(seconds=12.5, steps=(Step("north", "downloading", 5), *rounds[0].steps))
+    assert slowest_line(StoredAccount(rounds, validations_after(rounds, "downloading", 5))) == (
+        "north decided 3 of 3 rounds: 7.5 s uploading, 5 s downloading in 1 of them; "
+        "for a validation, 5 s downloading"
+    )
+
+
+@pytest.mark.parametrize(("phase", "helps"), [("without an answer", False), ("training", True)])
+def test_fewer_validations_do_not_help_behind_a_late_upload(phase, helps):
+    rounds = rounds_of(Step("north", phase, 4))
+    account = StoredAccount(rounds, validations_after(rounds, "answering", 6))
+    assert ("validate_every" in speed_advice(account, OPTIONS)) == helps
+
+
+def test_a_wait_for_only_the_final_validation_gets_no_advice():
+    rounds = rounds_of(Step("south", "answering", 1))
+    account = StoredAccount(rounds, validations_after(rounds[-1:], "downloading", 20))
+    assert slowest_line(account) == "north held up 1 of 1 validation: 20 s downloading"
+    assert not speed_advice(account, OPTIONS | {"validate_every": 5})
