@@ -58,7 +58,7 @@ class Machine:
     def sleep(self, seconds: float) -> None:
         self.now += seconds
 
-    def reports_of(self, names: Any) -> dict[str, Any]:
+    def reports_of(self, names: Any, timeout_s: float = 5.0) -> dict[str, Any]:
         starting = {"roles": {"r": {"status": "STARTING"}}} if self.now else None
         return {name: READY if self.now >= self.up_s.get(name, 0) else starting for name in names}
 
@@ -238,7 +238,7 @@ def test_a_server_that_goes_on_without_devices_says_so(
     machine: Machine, given_up: Any, wait_s: float
 ) -> None:
     machine.up_s = {"c1": 999}
-    machine.parts.recording.actor.reports_of = lambda _: {"c1": None}
+    machine.parts.recording.actor.reports_of = lambda _, timeout_s: {"c1": None}
     machine.run("hub", waits=False, hosts={"c1": "north"}, given_up=given_up)
     assert (0 <= machine.now - wait_s < 5, machine.coordinator.wait_for_lost) == (True, False)
     assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
