@@ -116,3 +116,10 @@ def _log_of_the_module() -> Iterator[None]:
 def _log_of_the_test() -> Iterator[None]:
     with log_as_it_was():
         yield
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _floors_of_the_module() -> Iterator[None]:
+    """Remove the floors that a test has imposed on this process, since later programs would inherit them."""
+    yield
+    os.environ.pop("ROLEML_FLOORS", None)
