@@ -36,6 +36,7 @@ class Consortium(contextlib.ExitStack):
         super().__init__()
         self.folder = folder
         self.lines = {}
+        self._programs = {}
         self._server = server
         self._plain = plain
 
@@ -43,16 +44,24 @@ class Consortium(contextlib.ExitStack):
         (port,) = ports_of_this_process(1)
         self._invite(self._start_broker(port))
         shutil.copy(Path(__file__).with_name("counting_model.py"), self.folder)
-        programs = [self._program("hub", "study/hub.yaml")]
+        self._launch("hub")
         for name, rows in ROWS.items():
             line = self.lines[name] = self.enter_context(Proxy(port))
             invitation = self.folder / "study" / f"{name}.invitation"
             invitation.write_text(invitation.read_text().replace(f":{port}/", f":{line.port}/"))
             inputs = np.random.default_rng(rows).normal(size=(rows, 4))
             np.savez(self.folder / f"{name}.npz", x=inputs, y=np.arange(rows) % 2)
-            programs.append(self._program("join", str(invitation), "--data", f"{name}.npz"))
-        for program in programs:
+            self._launch(name)
+        for program in self._programs.values():
             program.line_with("stands by")
+
+    def restart(self, *names):
+        """Kill the programs of these machines, and then start them again."""
+        for name in names:
+            self._programs[name].kill()
+        for name in names:
+            self._programs[name].end()
+            self._launch(name)
 
     def train(self, nbytes, **options):
         """Train a model of this size, and return the run. The lines count only the bytes of this run."""
@@ -90,8 +99,12 @@ class Consortium(contextlib.ExitStack):
         with (self.folder / "study" / "hub.yaml").open("a") as file:
             file.write(trusts)
 
-    def _program(self, *words):
-        return self.enter_context(Program(self.folder, "roleml", *words))
+    def _launch(self, name):
+        if name == "hub":
+            words = ["hub", "study/hub.yaml"]
+        else:
+            words = ["join", f"study/{name}.invitation", "--data", f"{name}.npz"]
+        self._programs[name] = self.enter_context(Program(self.folder, "roleml", *words))
 
     def _run(self, *words):
         code, text = run_program(self.folder, *words)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import time
+from contextlib import ExitStack
 
 import numpy as np
 import pytest
 
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.reading.reader import Reader
+from tests.actors import Actors, in_thread, wait_until
+from tests.broker.cluster import cluster
+from tests.broker.test_interrupted_transfers import MODEL, Store, train
 from tests.faults.consortium import ROWS, Consortium
 from tests.faults.proxy import Proxy
 from tests.tutorial import TUTORIAL, check_tutorial
@@ -77,6 +82,30 @@ if LONG:
         assert Reader(run.folder).read().result.contributions == dict.fromkeys(ROWS, 3)
         assert breaking.resets >= 7
         assert max(carried) <= 1.25 * least_bytes
+
+    @pytest.mark.parametrize("killed", [["south"], ["hub"], ["hub", "south"]], ids=" and ".join)
+    def test_a_kill_during_a_download_loses_no_update(plain, killed, monkeypatch):
+        down = plain.lines["south"].down
+        monkeypatch.setattr(down, "bytes_per_s", MODEL_BYTES / 8)
+        down.nbytes = 0
+        training = in_thread(lambda: plain.train(MODEL_BYTES, rounds=2))
+        wait_until(lambda: down.nbytes > MODEL_BYTES / 3, 200)
+        plain.restart(*killed)
+        assert Reader(training.result().folder).read().result.contributions == dict.fromkeys(ROWS, 2)
+
+    def test_tasks_and_results_pass_a_breaking_line_to_a_cluster(broker_server):
+        with cluster(broker_server) as node, Proxy(node.others[-1].port) as line, ExitStack() as stack:
+            actors = Actors()
+            stack.callback(actors.stop)
+            caller = Store()
+            actors.start("near", {"store": caller}, broker=node.url())
+            actors.start("far", {"store": Store()}, broker=re.sub(r":\d+", f":{line.port}", node.url()))
+            line.up.reset_after_bytes = line.down.reset_after_bytes = 1_500_000
+            line.up.bytes_per_s = line.down.bytes_per_s = 1_000_000
+            for _ in range(3):
+                assert train(caller).result() == MODEL
+            assert line.resets >= 6
+            assert line.up.nbytes + line.down.nbytes <= 1.25 * 6 * len(MODEL)
 
     @pytest.mark.skipif(not TUTORIAL.is_dir(), reason="the tutorial does not lie beside this repository")
     @pytest.mark.parametrize(("bytes_per_s", "round_trip_s"), [(SLOW_BYTES_PER_S, 0), (None, FAR_S)])
