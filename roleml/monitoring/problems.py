@@ -12,7 +12,7 @@ from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
-from roleml.shared.units import counted, some_names
+from roleml.shared.units import counted, some_of
 
 #: A handler is slow after this multiple of its mean duration.
 SLOW_FACTOR = 10
@@ -156,7 +156,7 @@ def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
             others[version].append(name)
     if others:
         listed = "; ".join(
-            f"{version}: {some_names(names, MOST_NAMES)}" for version, names in sorted(others.items())
+            f"{version}: {some_of(names, MOST_NAMES)}" for version, names in sorted(others.items())
         )
         yield Finding(
             "warning"

@@ -72,9 +72,3 @@ def counted(number: int, noun: str) -> str:
 def some_of(names: Sequence[str], most: int = 3) -> str:
     """Return the first names, and the number of the others."""
     return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")
-
-
-def some_names(names: list[str], most: int) -> str:
-    """Join up to `most` names for a message, and count the rest, as in "a, b and 3 more"."""
-    more = len(names) - most
-    return ", ".join(names[:most]) + (f" and {more} more" if more > 0 else "")

@@ -28,7 +28,7 @@ from roleml.messaging.transport import Presence
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
-from roleml.shared.units import some_names
+from roleml.shared.units import some_of
 
 logger = logging.getLogger("roleml.actor")
 
@@ -224,7 +224,7 @@ class Starting:
         if missing := self.missing():
             with self._ctx.activate():
                 logger.info(
-                    "%s waits up to %g s for %s", me, self.timeout_s or 0, some_names(missing, MOST_NAMES)
+                    "%s waits up to %g s for %s", me, self.timeout_s or 0, some_of(missing, MOST_NAMES)
                 )
         self._ask([actor for actor in list(self._missing) if actor != me])
 
@@ -266,7 +266,7 @@ class Starting:
                     "%s has waited %g s in vain for %s, and begins its work; start them, or raise %r",
                     self._ctx.profile.name,
                     timeout_s,
-                    some_names(missing, MOST_NAMES),
+                    some_of(missing, MOST_NAMES),
                     WAIT_KEY,
                 )
         with self._changed:

@@ -31,6 +31,7 @@ from roleml.library.recorder.writers import DEFAULT_FORMATS
 from roleml.messaging.account import ACCOUNT
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.shared.units import some_of
 
 __all__ = ["ACTORS", "Recording", "Unrecorded", "recorded"]
 
@@ -330,7 +331,7 @@ def _wait_for_none(remaining: Callable[[], int], timeout_s: float) -> None:
 
 
 def _some(names: Collection[object]) -> str:
-    return ", ".join(sorted(map(str, names))[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+    return some_of(sorted(map(str, names)))
 
 
 class Unrecorded:

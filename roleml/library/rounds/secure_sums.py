@@ -245,7 +245,7 @@ class SecureSums:
             del answer
 
     def _seconds_without_bytes(self, mailbox: Mailbox, answers: Answers, may_download: bool) -> float:
-        """Return the time since a transfer of a pending client has advanced, or infinity if there is none."""
+        """Return the time since a pending client's transfer has advanced, or infinity without transfers."""
         actors = {client.actor_name for client in answers.pending}
         transfers = [each for each in mailbox.transport.stats().arriving if each.source in actors]
         if may_download:

@@ -91,7 +91,7 @@ class Channels:
                 self._open()
 
     def take(self, opened: Opened) -> None:
-        """Call ``opened`` with a channel that is never given back. Raises pika's error if there is none."""
+        """Call ``opened`` with a channel that it keeps. Raises pika's error if no channel can be opened."""
         free = sum(each.is_open for each in self._idle) + list(self._opening.values()).count(None)
         # One is left for `aside`, which must work even when the connection has reached its limit.
         self._when_open(self._free_channel() if free > 1 else self._open(), opened)

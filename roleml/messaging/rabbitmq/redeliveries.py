@@ -271,14 +271,14 @@ STEADY_AFTER_S = 600.0
 FIRST_WINDOW, FIRST_UNSTEADY_WINDOW = 4, 2
 #: A window that would be larger is opened fully.
 LARGEST_WINDOW = 256
-#: So is one through which this number of small messages has passed in a row, in this time.
+#: A window is also opened fully if this number of small messages pass it in a row, within this time.
 BUSY_MESSAGES, BUSY_S = 64, 30.0
 #: A line is narrow if this number of chunks in a row have each arrived below this rate, 400 kbit/s.
 NARROW_CHUNKS, NARROW_BYTES_PER_S = 2, 50_000
 
 
 class Line:
-    """What a process has learned from the chunks on its consuming connection, and from its losses."""
+    """The speed and stability of a process's consuming connection, judged by its chunks and its losses."""
 
     def __init__(self) -> None:
         #: the size of the chunks that have arrived on this connection

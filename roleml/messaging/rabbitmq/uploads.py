@@ -113,7 +113,7 @@ class Uploads:
                     self._forget(old)
 
     def keep(self, transfer: str, body: Body) -> None:
-        """Copy a body that has been sent, unless nobody needs it any more."""
+        """Copy a body that has been sent, unless it has been released meanwhile."""
         kept = self._kept.get(transfer)
         if kept is None or (kept.is_fast and not kept.is_task and kept.dropped.wait(ARRIVAL_S)):
             return
