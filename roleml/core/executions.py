@@ -84,6 +84,12 @@ class Executions(ABC):
                 self._awaited -= 1
         return True
 
+    def reset_after_fork(self) -> None:
+        """Forget the executions of the threads that a forked child lacks."""
+        self._mutex = threading.Lock()
+        self._changed = threading.Condition(self._mutex)
+        self._tickets.intersection_update(_executions.get())
+
     def _executes_here(self) -> bool:
         return any(ticket.control is self for ticket in executions_here())
 

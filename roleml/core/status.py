@@ -13,6 +13,7 @@ from roleml.core.executions import Executions, ExecutionTicket, executions_here
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import RoleMLError
 from roleml.shared.executors import waiting
+from roleml.shared.forks import REMEDY, renew_locks
 
 if TYPE_CHECKING:
     from roleml.core.context import ActorProfile
@@ -215,6 +216,13 @@ class StatusControl(Executions):
         self._offloaded_to: ActorProfile | None = None
         self._callbacks: list[tuple[int, StatusCallback]] = []  # comparing flags takes long
         self._listeners: list[StatusListener] = []
+        #: in a forked child: the status at the fork, which only the parent's threads would change
+        self._inherited_status: Status | None = None
+
+    def reset_after_fork(self) -> None:
+        super().reset_after_fork()
+        renew_locks(self)
+        self._inherited_status = self._status
 
     def __repr__(self) -> str:
         return f"<status of {self.name}: {self._status.name}, {len(self._tickets)} executions>"
@@ -495,6 +503,11 @@ class StatusControl(Executions):
 
     def _await_admission(self, ticket: ExecutionTicket, deadline: Deadline) -> None:
         nested = self._executes_here()
+        if (
+            self._status is self._inherited_status
+            and admission(self._status, nested=nested) is Admission.LATER
+        ):
+            raise StatusError(f"{self.name} was {self._status.name} when this process was forked; {REMEDY}")
         # A callback that waits for the end of its own operation would wait forever.
         may_wait = self._transferring_thread != threading.get_ident()
 

@@ -52,6 +52,7 @@ from roleml.hosting.launch import Launch
 from roleml.hosting.restarts import RestartPolicy, Restarts
 from roleml.shared.children import Child, Children, signal_name
 from roleml.shared.errors import RoleMLError
+from roleml.shared.forks import close_in_forks
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.usage import CommandError, notes
@@ -330,6 +331,7 @@ def serve(launch: Launch, control: Connection, output: Connection) -> None:
     ending.exit_code = FAILED  # unless this function reaches its end
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    close_in_forks(control)
     redirect(output)
     built: list[BaseActor] = []
 

@@ -16,6 +16,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps, passes
 from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
+from roleml.shared.forks import call_in_forks, renew_locks
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -138,7 +139,7 @@ class EmbeddedBroker:
 
 
 _registry: dict[str, EmbeddedBroker] = {}
-_registry_lock = threading.Lock()
+call_in_forks(lambda: renew_locks(*_registry.values()))
 
 
 def broker_at(url: str) -> EmbeddedBroker:
@@ -146,10 +147,7 @@ def broker_at(url: str) -> EmbeddedBroker:
 
     Actors use ``embedded://`` by default. Each ``embedded://name`` is a separate broker.
     """
-    with _registry_lock:
-        if url not in _registry:
-            _registry[url] = EmbeddedBroker(url)
-        return _registry[url]
+    return _registry.get(url) or _registry.setdefault(url, EmbeddedBroker(url))
 
 
 class EmbeddedTransport(Transport):

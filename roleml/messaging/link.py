@@ -31,6 +31,7 @@ from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
+from roleml.shared.forks import close_in_forks
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -55,6 +56,7 @@ class ObjectSocket:
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket = connected
+        close_in_forks(connected)
         self._lock = threading.Lock()
 
     def send(self, value: Any) -> None:
@@ -273,6 +275,7 @@ class LinkedTransport(Transport):
     """
 
     connects_processes = False
+    works_in_forks = False
     #: the link of this process
     link: ClassVar[Link]
 

@@ -140,6 +140,13 @@ class Pending:
         """
         return self._advance(self.DONE, None, error, by_target=by_target)
 
+    def fail_in_fork(self, error: BaseException) -> None:
+        """Complete a forked child's copy of this request. Its waiters and callbacks belong to the parent."""
+        self._lock = threading.RLock()
+        self.forsaken = True
+        self._state = self.DONE
+        self._error = error
+
     def _advance(
         self,
         state: int,
@@ -258,6 +265,12 @@ class Requests:
         self._kept: dict[tuple[Address, Address], Pending] = {}
         #: by target: the process of its last answer
         self._process_marks: dict[Address, _Callee] = {}
+
+    def reset_after_fork(self, reason: str) -> None:
+        """Make all requests fail without a callback, since the parent gets their answers."""
+        self._lock = threading.Lock()
+        for pending in self.remove_if(lambda _: True):
+            pending.fail_in_fork(MsgConnectionError(f"cannot wait for {pending}: {reason}"))
 
     def all(self) -> list[Pending]:
         """Return all of them, the oldest first."""

@@ -32,6 +32,7 @@ from roleml.shared.accounting.scopes import current_purpose, current_scope
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Job, OrderedExecutor, Started
+from roleml.shared.forks import renew_locks
 
 __all__ = ["Accept", "Describe", "Job", "NotTakenError", "Pace", "Request", "Server"]
 
@@ -143,6 +144,12 @@ class Server:
     def cancel_tasks_of(self, endpoint: str, reason: str) -> None:
         """Make the tasks of a role stop at their next step. Their callers get an error with the reason."""
         self._tasks.interrupt(lambda task: task.target[1] == endpoint, reason)
+
+    def reset_after_fork(self, transport: Transport) -> None:
+        """Forget the parent's requests, and answer later ones through this transport."""
+        renew_locks(self, self._tasks)
+        self._transport = transport
+        self._unanswered = 0
 
     def fall_silent(self) -> None:
         """Send no more answers. Handlers that still run may fail only because this actor stops."""

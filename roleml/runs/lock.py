@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO
 
+from roleml.shared.forks import close_in_forks
 from roleml.shared.usage import CommandError
 
 LOCK = ".lock"
@@ -25,6 +26,7 @@ def locked(folder: Path) -> Iterator[None]:
     path = folder.absolute() / LOCK
     for _ in range(_TRIES):
         with path.open("ab") as file:
+            close_in_forks(file)
             # without a link, the last holder has deleted this file meanwhile
             if _try_lock(file, shared=False) is not False and os.fstat(file.fileno()).st_nlink:
                 try:

@@ -19,6 +19,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 from types import ModuleType
 
+from roleml.shared.forks import call_in_forks, renew_locks
 from roleml.shared.module_files import (
     files_in,
     folder_of,
@@ -38,6 +39,7 @@ logger = logging.getLogger("roleml.imports")
 _ALWAYS = {"__main__", "__mp_main__", "roleml"}
 #: Notified when an application is no longer in use. Its lock guards all that follows, and Python's table.
 _ended = threading.Condition()
+call_in_forks(lambda: renew_locks(sys.modules[__name__]))
 #: All applications of this process by their folders, so that each module is executed once.
 _known: dict[object, _Application] = {}
 _in_use: list[_Application] = []

@@ -48,6 +48,12 @@ class Turns:
                 self._current = None
             over.release()
 
+    def reset_after_fork(self) -> None:
+        """End the turn of a thread that the child lacks."""
+        self._lock = threading.Lock()
+        if self._current not in _held.get():
+            self._current = None
+
     def _claim(self, over: threading.Lock) -> threading.Lock | None:
         with self._lock:
             if self._current is not None:

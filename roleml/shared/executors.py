@@ -21,6 +21,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from types import BuiltinFunctionType
 from typing import Any
 
 from roleml.shared.forks import call_in_forks
@@ -65,7 +66,8 @@ class _Worker:
 
 def _processor_clock() -> Callable[[], float]:
     """Return a clock for the processor time of this thread. Some systems only have one for the process."""
-    if hasattr(time, "pthread_getcpuclockid"):
+    is_native = isinstance(threading.get_ident, BuiltinFunctionType)  # gevent's ids would crash the call
+    if is_native and hasattr(time, "pthread_getcpuclockid"):
         return partial(time.clock_gettime, time.pthread_getcpuclockid(threading.get_ident()))
     return time.process_time
 
@@ -82,6 +84,7 @@ def _is_starved(thread: threading.Thread | None) -> bool:
 
 
 _here = threading.local()  # its `worker` is that of the current thread
+call_in_forks(lambda: vars(_here).clear())
 
 
 class waiting:  # noqa: N801  # used like a function, and quicker than one
@@ -278,6 +281,8 @@ class ElasticPool:
             except BaseException:  # even SystemExit: the next job needs this thread
                 logger.exception("a background job failed")
             del job  # its results may be large; do not hold them while idle
+            if not hasattr(_here, "worker"):  # the job has forked, and the child ends with this thread
+                return
             with self._lock:
                 if self._queued and worker in self._computing and self._has_room(1):
                     worker.job = self._queued.popleft()
@@ -414,6 +419,13 @@ class OrderedExecutor:
             queue.run(partial(self._drive, key, queue))
         else:
             self._overtake_when_due(key, queue)
+
+    def reset_after_fork(self) -> None:
+        """Forget all jobs, since the parent runs them."""
+        self._lock = threading.Lock()
+        for queue in self._queues.values():
+            queue.driver = None
+        self._queues = {}
 
     def backlog(self, wanted: Callable[[Job], bool], *, remove: bool = False) -> list[Job]:
         """Return the `wanted` jobs that have not begun. With `remove`, they never begin."""

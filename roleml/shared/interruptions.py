@@ -10,12 +10,15 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from types import FrameType
 from typing import Any
 
+from roleml.shared import forks
+
 #: The pause before a signal is repeated that arrived where an exception would be lost.
 SWALLOWED_PAUSE_S = 0.01
-_WEAK_FILES = (weakref.__file__, _weakrefset.__file__)
+_SWALLOWING_FILES = (weakref.__file__, _weakrefset.__file__, forks.__file__)
 
 
 class Interruption(KeyboardInterrupt):
@@ -53,7 +56,8 @@ class StopSignals:
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():
             for number in self._numbers:
-                self._before[number] = signal.signal(number, self._on_signal)
+                is_ignored = partial(self._spares_children, number)
+                self._before[number] = forks.handle_signal(number, self._on_signal, is_ignored)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -79,6 +83,10 @@ class StopSignals:
     def exit_code(self) -> int | None:
         return None if self.received is None else 128 + self.received
 
+    def _spares_children(self, number: int) -> bool:
+        """Return True for Ctrl-C within work that must not be interrupted, such as an actor's start."""
+        return number == signal.SIGINT and not self._raises
+
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         if _is_swallowing(frame):
             main = threading.main_thread().ident or 0
@@ -95,9 +103,9 @@ class StopSignals:
 
 
 def _is_swallowing(frame: FrameType | None) -> bool:
-    """Tell whether an exception would be lost: Python only prints those of weak references and finalizers."""
+    """Tell whether Python would only print an exception: in a finalizer, a weak reference or a fork hook."""
     while frame is not None:
-        if frame.f_code.co_name == "__del__" or frame.f_code.co_filename in _WEAK_FILES:
+        if frame.f_code.co_name == "__del__" or frame.f_code.co_filename in _SWALLOWING_FILES:
             return True
         frame = frame.f_back
     return False
@@ -128,7 +136,7 @@ class Interruptions:
             for number in (signal.SIGTERM, signal.SIGINT):
                 if callable(handler := signal.getsignal(number)):
                     self._handlers[number] = handler
-                    signal.signal(number, self._on_signal)
+                    forks.handle_signal(number, self._on_signal)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from gevent import monkey
 
+from roleml.shared.forks import call_in_forks, handle_signal
 from roleml.virtual.world import World
 
 LOOK_S = 0.25
@@ -50,6 +51,7 @@ def watch(
     os.set_blocking(signals, False)
     os.set_blocking(wakeup, False)
     signal.set_wakeup_fd(wakeup, warn_on_full_buffer=False)
+    call_in_forks(lambda: signal.set_wakeup_fd(-1))
 
     def look() -> None:
         nonlocal parent, stall
@@ -82,6 +84,6 @@ def watch(
                 signal.pthread_kill(main, signal.SIGUSR1)
                 end_if_stuck(stall, sys._current_frames().get(main))
 
-    signal.signal(signal.SIGUSR1, lambda _, frame: act(stall, frame))
+    handle_signal(signal.SIGUSR1, lambda _, frame: act(stall, frame))
     main = monkey.get_original("_thread", "get_ident")()
     monkey.get_original("_thread", "start_new_thread")(look, ())

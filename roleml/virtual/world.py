@@ -97,7 +97,6 @@ class World:
         }
         for name, (seconds, nanoseconds) in clocks.items():
             vars(time).update({name: seconds, f"{name}_ns": nanoseconds})
-        vars(time).pop("pthread_getcpuclockid", None)  # it would crash with the id of such a thread
 
     def _clock(self, exact: Callable[[], float], *, rises: bool = True) -> tuple[Any, Any]:
         """Return the two functions of a clock. If it `rises`, the application never reads a value twice.

@@ -31,6 +31,7 @@ from roleml.messaging.codec.frame import start_of_buffers
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.accounting.scopes import current_scope
 from roleml.shared.errors import RoleMLError
+from roleml.shared.forks import renew_locks, warn_once_among_siblings
 from roleml.shared.replacing import replacing
 from roleml.shared.spool import belongs_on_disk, spool
 from roleml.shared.system_errors import explain, require_writable
@@ -103,6 +104,7 @@ class Checkpoints:
         self._random: Mapping[str, Any] = {}
         self._found: dict[str, Any] | None = None
         self._closed = False
+        self._belongs_to_parent = False
         self._unsaved = Unsaved()
         #: True once a role has saved all roles, and so decides itself when they are saved
         self._saves_all = False
@@ -147,6 +149,12 @@ class Checkpoints:
         """Make no more checkpoints. Handlers that still run were abandoned, and may fail because of it."""
         with self._lock:
             self._closed = True
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        """Leave the file to the parent, if its actor is running."""
+        renew_locks(self)
+        self._once.reset_after_fork()
+        self._belongs_to_parent = is_copy
 
     def restore(self, name: str) -> bool:
         """Restore the state of a role that is about to start, and of its elements. False if none is saved.
@@ -201,6 +209,9 @@ class Checkpoints:
         """
         if self.path is None:
             return
+        if self._belongs_to_parent:
+            warn_once_among_siblings(logger, "a forked process saves no checkpoint of its parent's actor")
+            return
         names = [each for each in list(self._roles) if each not in self._waiting] if name is None else [name]
         self._unsaved.warn(self._roles)
         if name is None:
@@ -232,6 +243,8 @@ class Checkpoints:
         """Forget the state and the results of a role that was removed, also in the file."""
         self._once.forget(name)
         self._waiting.pop(name, None)
+        if self._belongs_to_parent:
+            return
         with self._lock:
             if self.path is not None and self._kept.pop(name, None) is not None:
                 content = _read_content(self.path, self._actor, self._codec)

@@ -25,6 +25,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Stateful
 from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.exclusive import Turns
+from roleml.shared.forks import renew_locks
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.system_errors import explain, is_disk_full
 from roleml.shared.types import type_name
@@ -81,6 +82,11 @@ class ElementInstance(Generic[T]):
         if options.impl is not None:
             origin = "the default object" if impl.impl is None else "the object given as 'impl'"
             self._hold(Held(self._recipe.checked(options.impl, origin)))
+
+    def reset_after_fork(self) -> None:
+        """Let a forked child use the element, even if another thread was constructing its object."""
+        renew_locks(self, self._holder)
+        self._turns.reset_after_fork()
 
     def provide(self) -> None:
         """Create the object if it must exist before the role starts: from its file, or eagerly constructed.
@@ -347,6 +353,12 @@ class Elements:
         self._instances: dict[str, dict[str, ElementInstance[Any]]] = {}
         #: by element of a role that is ending or has ended: the reason why it is not in its destination
         self._unwritten: dict[str, str] = {}
+
+    def reset_after_fork(self) -> None:
+        renew_locks(self)
+        for instances in self._instances.values():
+            for instance in instances.values():
+                instance.reset_after_fork()
 
     def add_role(self, name: str, role: Role) -> None:
         """Add a role, whose elements can be implemented from now on."""

@@ -24,6 +24,7 @@ from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.server import Request
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Job, Started, Timer, Work, shared_pool
+from roleml.shared.forks import renew_locks
 
 logger = logging.getLogger("roleml.managers.event")
 
@@ -141,6 +142,10 @@ class EventDispatch:
         self._warned: dict[str, int] = {}
         #: the roles with handlers that take one event at a time, whose backlog is about to be looked at
         self._due_for_look: set[str] = set()
+
+    def reset_after_fork(self) -> None:
+        renew_locks(self)
+        self._threads.clear()
 
     def add_role(self, name: str) -> None:
         self._controls[name] = self._statuses.ctrl(name)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import random
 import threading
 import time
@@ -37,6 +36,7 @@ from roleml.messaging.server import Request
 from roleml.messaging.transport import STREAM_BITS, Presence, RollCall
 from roleml.shared.accounting.scopes import current_purpose
 from roleml.shared.deadline import Deadline
+from roleml.shared.forks import renew_locks, warn_once_among_siblings
 from roleml.shared.suggestions import did_you_mean
 
 logger = logging.getLogger("roleml.managers.event")
@@ -136,12 +136,16 @@ class EventSources:
         self._mailbox = mailbox
         self._statuses = statuses
         self._events = events
-        self._pid = os.getpid()
+        self._is_copy = False
         #: by role and channel
         self._sources: dict[str, dict[str, Source]] = {}
         #: called with the role and the channel of each new subscription
         self.on_subscriber: Callable[[str, str], object] | None = None
         mailbox.watched_while(lambda actor: any(actor in source.remote for source in self._all()))
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        renew_locks(*self._all())
+        self._is_copy = is_copy
 
     def add_role(self, name: str, channels: Collection[str]) -> None:
         me, control = RoleInstanceID(self._ctx.profile.name, name), self._statuses.ctrl(name)
@@ -185,7 +189,10 @@ class EventSources:
         with ticket:
             if logger.isEnabledFor(logging.DEBUG):
                 logger.debug("emitting %s with args %s", source.origin, dict(message.args))
-            if source.needs_roll_call:
+            if self._is_copy:
+                text = f"the events of {name}.{channel} cannot leave a forked process, and are dropped"
+                warn_once_among_siblings(logger, f"{text}; emit them in the parent")
+            elif source.needs_roll_call:
                 self._call_roll(source)
             with source.order:
                 source.sequence += 1
@@ -199,8 +206,6 @@ class EventSources:
 
     def _call_roll(self, source: Source) -> None:
         """Wait for the followers of a channel, once. Other emitters wait for the one that asks."""
-        if os.getpid() != self._pid:  # a forked child lacks the threads that would bring the answer
-            return
         with source.roll_call_lock:
             if source.needs_roll_call and self._is_awaited(source, 0.0):
                 self._await_followers(source)

@@ -34,6 +34,7 @@ from roleml.shared.accounting.notes import LEARNING
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
 from roleml.shared.executors import Started
+from roleml.shared.forks import renew_locks
 from roleml.shared.waiting import is_clock_virtual
 
 logger = logging.getLogger("roleml.managers.event")
@@ -69,6 +70,11 @@ class Events:
         mailbox.watched_while(lambda actor: bool(self._inlets.of(actor)))
         if not is_clock_virtual():  # there, further news would change the run that a seed gives
             mailbox.watched_while(losses.ended.__contains__)
+
+    def reset_after_fork(self) -> None:
+        renew_locks(self._inlets, self.losses)
+        for inlet in self._inlets.all():
+            renew_locks(inlet, inlet.position)
 
     def subscriptions(self) -> list[Subscription]:
         """Return the active subscriptions of local roles."""

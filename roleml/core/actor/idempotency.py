@@ -115,6 +115,11 @@ class Idempotency:
                 if self._running.get(task) is running:  # no: it was cancelled and then called again
                     del self._running[task]
 
+    def reset_after_fork(self) -> None:
+        """Forget the running tasks, since they end only in the parent."""
+        self._lock = threading.Lock()
+        self._running.clear()
+
     def has_done(self, task: TaskName) -> bool:
         """Tell whether a task has a stored result."""
         with self._lock:

@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.logs import warn_once
+from roleml.shared.forks import call_in_forks, renew_locks
 from roleml.shared.waiting import around_waits, is_clock_virtual
 
 logger = logging.getLogger("roleml.actor")
@@ -23,6 +24,7 @@ logger = logging.getLogger("roleml.actor")
 IDLE_SHARE, IDLE_S = 0.03, 5.0
 
 _in_use = threading.RLock()
+call_in_forks(lambda: renew_locks(sys.modules[__name__]))
 #: an entry for each block of `waiting_for_processes`, and the time at which the last one has ended
 _process_waits: list[None] = []
 _process_wait_ended_s = float("-inf")

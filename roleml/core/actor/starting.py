@@ -165,6 +165,12 @@ class Starting:
             if self.held and timeout_s < threading.TIMEOUT_MAX:
                 self._cancel_deadline = shared_clock().after(timeout_s, partial(self._give_up, timeout_s))
 
+    def reset_after_fork(self) -> None:
+        """End all waits, since a forked child hears of no member."""
+        self._changed = threading.Condition()
+        self.held.clear()
+        self._missing.clear()
+
     def release(self, names: Iterable[str]) -> None:
         """End all waits of roles that are about to end."""
         with self._changed:

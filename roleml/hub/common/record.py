@@ -20,6 +20,7 @@ from typing import IO
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.site_use import Use
+from roleml.shared.forks import close_in_forks
 from roleml.shared.posix import require_posix
 
 
@@ -81,6 +82,7 @@ class Record:
         import fcntl  # a user on Windows imports this module too
 
         with self._lock, self.file.open("a+b") as file:
+            close_in_forks(file)
             fcntl.flock(file, fcntl.LOCK_EX)
             if self._read_new_lines(file):  # a crash or a full disk has cut off the last line
                 file.write(b"\n")

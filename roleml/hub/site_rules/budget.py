@@ -13,6 +13,7 @@ from typing import Any
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
+from roleml.shared.forks import close_in_forks
 from roleml.shared.posix import require_posix
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
@@ -77,6 +78,7 @@ class Ledger:
         import fcntl  # a user on Windows imports this module too
 
         with self._file.with_suffix(".lock").open("ab") as file:
+            close_in_forks(file)
             fcntl.flock(file, fcntl.LOCK_EX)
             yield
 

@@ -12,6 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
+from roleml.shared.forks import close_in_forks
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -59,6 +61,7 @@ def _load_or_create_shared(file: Path, read: Callable[[], Any]) -> Any:
     import fcntl  # not on Windows, where simulations have no workers
 
     with file.with_suffix(".lock").open("wb") as lock:
+        close_in_forks(lock)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX)  # until it is closed
         except OSError:  # some file systems of clusters have no locks, and sharing only saves memory

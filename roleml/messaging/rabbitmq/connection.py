@@ -30,6 +30,7 @@ from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.proxy import through_proxy
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.shared.deadline import Deadline, StopDeadline
+from roleml.shared.forks import reset_in_forks
 
 __all__ = ["STEP_TIMEOUT_S", "Connection", "Loop", "Session", "Timer", "first_host", "in_connection_thread"]
 
@@ -113,6 +114,7 @@ class Connection:
         self._overdue: threading.Event | None = None
         self._ended = threading.Event()
         self._thread = _Thread(target=self._run, name=f"roleml-{purpose}", daemon=True)
+        reset_in_forks(self, Connection._give_up)
 
     # thread-safe methods
 
@@ -368,6 +370,10 @@ class Connection:
         longest = min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2 ** min(self._attempt, 10))
         share = random.SystemRandom().uniform(0.5, 1.0)  # the global generator belongs to the user's seed
         self._stop_asked.wait(longest * share)
+
+    def _give_up(self) -> None:
+        """Never reconnect in a forked child. Under gevent, this thread lives on there."""
+        self._stopping = True
 
     def _hang_up(self) -> None:
         self._ioloop.hang_up()

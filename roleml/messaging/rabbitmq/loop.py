@@ -8,6 +8,8 @@ from collections.abc import Callable
 
 from pika.adapters.select_connection import IOLoop
 
+from roleml.shared.forks import drop_descriptors, reset_in_forks
+
 
 class Loop(IOLoop):
     """pika's loop. It can also write at once, and end the connection without an answer from the broker.
@@ -24,6 +26,16 @@ class Loop(IOLoop):
         self._collecting = False
         #: socket -> the events that pika wants, if the loop does not know yet that it wants to write
         self._unwritten: dict[int, int] = {}
+        reset_in_forks(self, Loop.reset_after_fork)
+
+    def reset_after_fork(self) -> None:
+        """Let go of the parent's sockets, so that the broker notices the parent's death at once."""
+        drop_descriptors(self._sockets)
+        self._sockets.clear()
+
+    def close(self) -> None:
+        self._sockets.clear()  # other files will get their numbers
+        super().close()
 
     def add_handler(self, fd: int, handler: Callable[[int, int], None], events: int) -> None:
         self._sockets[fd], self._polled[fd] = handler, events

@@ -17,6 +17,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.library.recorder.logs import LogLine
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Pace, Request
+from roleml.shared.forks import reset_in_forks
 
 #: Called with each entry of metrics and each line of a log, in the thread that logs it.
 Logged = Callable[[Entry | LogLine], object]
@@ -40,6 +41,11 @@ class Feed(Sink):
         self._logged: Logged | None = None
         self._actors: Mapping[str, bool] = {}
         self._handling: dict[object, str] = {}  # without a lock: each use is a single operation
+        reset_in_forks(self, Feed.reset_after_fork)
+
+    def reset_after_fork(self) -> None:
+        """Leave the record to the parent."""
+        self._logged = None
 
     def open(self, logged: Logged, actors: Mapping[str, bool]) -> None:
         """Begin to give metrics and warnings to the callback `logged`.

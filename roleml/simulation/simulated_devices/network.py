@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -10,7 +11,7 @@ from functools import partial
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.embedded import copy_for_delivery
-from roleml.messaging.envelope import Address, Answer, Envelope, Kind
+from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
@@ -199,6 +200,8 @@ class SimulatedTransport(Transport):
     through the device.
     """
 
+    works_in_forks = False
+
     def __init__(self, transport: Transport, device: Device, timeline: Timeline) -> None:
         super().__init__(transport.name)
         self.keeps_tasks = transport.keeps_tasks
@@ -322,10 +325,17 @@ class _DelayedReceiver:
         self._transport = transport
         self._receiver = receiver
         self._down = down
+        self._pid = os.getpid()
         self._cancelled: set[tuple[str, str]] = set()  # calls whose cancellation is still in the pipe
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
         """Queue an incoming message for its download. If the device is offline, answer as a broker would."""
+        if os.getpid() != self._pid:  # only the parent has the thread of the timeline
+            if envelope.id and envelope.kind not in _ANSWERS:
+                text = f"cannot reach {envelope.where}: {Absence.FORKED.value}"
+                failure = Failure(FailureKind.FAILED, text, "", "")
+                self._answer_for_actor(envelope, Kind.RESULT, Answer.FAILURE, failure.parts())
+            return
         is_measurement = envelope.note is not None and envelope.note.purpose == MEASUREMENT
         if is_measurement and envelope.kind is Kind.TASK and self._down.is_offline_for_long():
             self._answer_for_actor(envelope, Kind.RESULT, Answer.OFFLINE)
@@ -342,11 +352,11 @@ class _DelayedReceiver:
             [envelope], body.nbytes, lambda arrived: self._deliver_unless_cancelled(arrived[0], body)
         )
 
-    def _answer_for_actor(self, task: Envelope, kind: Kind, answer: Answer) -> None:
+    def _answer_for_actor(self, task: Envelope, kind: Kind, answer: Answer, content: object = None) -> None:
         """Answer a task in place of the actor, without a delay by its device."""
         note = task.note and Note(task.note.purpose)
         reply = Envelope(kind, task.id, task.target, task.source, task.channel, answer=answer, note=note)
-        self._transport.send([reply], Codec().encode(None))
+        self._transport.send([reply], Codec().encode(content))
 
     def _deliver_unless_cancelled(self, envelope: Envelope, body: Body) -> None:
         """Deliver a message, unless it is a task that was cancelled in transit."""

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.executors import waiting
+from roleml.shared.forks import renew_locks, reset_in_forks
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -38,6 +39,7 @@ class Timeline:
             target=self._run_due_actions, name="roleml-simulated-links", daemon=True
         )
         self._thread.start()
+        reset_in_forks(self, renew_locks)
 
     @property
     def runs(self) -> bool:

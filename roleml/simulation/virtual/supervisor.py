@@ -18,6 +18,7 @@ import gevent
 from gevent.exceptions import BlockingSwitchOutError
 
 from roleml.core.logs import warn_once
+from roleml.shared.forks import handle_signal
 from roleml.shared.units import duration
 from roleml.simulation.main_process.all_hosts import Hosts
 from roleml.simulation.virtual.waits import describe_turn, describe_waits
@@ -80,7 +81,7 @@ class Supervisor:
         self._counted = (0, 0.0)
         world.loop.supervisor = self
         world.when_spinning = self._on_spinning
-        signal.signal(signal.SIGTERM, lambda *_: self._request_halt(KeyboardInterrupt()))
+        handle_signal(signal.SIGTERM, lambda *_: self._request_halt(KeyboardInterrupt()))
         watch(world, self._is_turn_long, self._on_long_turn, self._end_if_stuck)
 
     def follow(self, hosts: Hosts) -> None:

@@ -8,6 +8,7 @@ import shutil
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from roleml.experiments.experiment import Experiment
@@ -17,6 +18,7 @@ from roleml.library.recorder.entries import Entry
 from roleml.messaging.lines import Line
 from roleml.messaging.link import Link, LinkedTransport, ObjectSocket
 from roleml.messaging.transport import SCHEMES
+from roleml.shared.forks import call_in_forks
 from roleml.shared.importing import importing_from
 from roleml.simulation.actors.host import Host
 from roleml.simulation.groups.trainer import CLIENTS
@@ -73,6 +75,7 @@ def _connect_to_main_process(control_fd: int, link_fd: int) -> ObjectSocket:
         stream.reconfigure(line_buffering=True, errors="replace")  # type: ignore[union-attr]  # a pipe
     sys.breakpointhook = _refuse_breakpoint
     LinkedTransport.link = Link(socket.socket(fileno=link_fd), on_lost=_exit_as_orphan)
+    call_in_forks(partial(SCHEMES.update, embedded=SCHEMES["embedded"]))  # a child cannot use the link
     SCHEMES["embedded"] = f"{LinkedTransport.__module__}:{LinkedTransport.__name__}"
     return ObjectSocket(socket.socket(fileno=control_fd))
 
