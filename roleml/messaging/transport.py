@@ -43,6 +43,15 @@ class Absence(Enum):
     NOT_BOUND = "the actor is online, but does not serve this request"
     STOPPED = "this actor has left the broker"
     DISABLED = "network messaging is disabled on this actor"
+    REFUSED = (
+        "the broker refuses the message: a queue is full or has failed, or an exchange or a permission is "
+        "missing; the log and 'roleml doctor' tell which"
+    )
+    SILENT = (
+        "no actor of that name answers, and a foreign binding or an alternate exchange of rml.call hides "
+        "whether it is connected; 'roleml doctor' names it"
+    )
+    EMPTY_BROKER = "the broker has lost its data, and with it the request or its reply"
 
 
 #: a released name of `TransferProgress`
@@ -120,7 +129,7 @@ class Transport(ABC):
        timeout. Only ``SERVICE`` and ``TASK`` need a binding; the other kinds need only the actor. For an
        actor that was lost, ``DOWN`` may replace the report. With :attr:`keeps_tasks`, a task for such an
        actor waits instead. :meth:`Receiver.kept` then reports each task that the broker has stored. Such a
-       task is never returned.
+       task is returned, or answered with a failure, only if the broker loses it or its result.
     4. The messages of one thread arrive once and complete. Requests of one kind to one endpoint arrive in the
        order sent, whatever their sizes. So do all other messages of one thread to one actor, and its
        publications at each subscriber. With :attr:`keeps_tasks`, a task that was not answered when its actor

@@ -374,7 +374,7 @@ class Calls:
         except (TypeError, ValueError) as e:
             raise CallerError(f"cannot explain {request.content!r}") from e
         self._find(name, channel, kind)
-        raise HandlerError(f"{self.address(name)}.{channel} has just become available: call again")
+        raise _not_now(f"{self.address(name)}.{channel} has just become available: call again")
 
     def _accept_task(self, request: Request) -> Job:
         if not self._mailbox.transport.keeps_tasks or request.source[0] == self._ctx.profile.name:

@@ -101,14 +101,20 @@ class Bindings:
         except pika.exceptions.ChannelClosedByBroker as e:
             logger.error("some events can no longer be received: %s", e)
 
-    def retry(self, actor: str) -> None:
-        """Bind the queue to the event channels of an actor that has just announced itself."""
-        prefixes = (f"x.{actor}.", topology.waiting_exchange(actor))
-        late = [binding for binding in self._missing if binding.exchange.startswith(prefixes)]
-        if late:
-            self._operations.begin(partial(self._apply, late), lambda error: None)
+    def retry(self, actor: str, *, is_back: bool = False) -> None:
+        """Bind the queue to the event channels of an actor that has just announced itself.
 
-    def _apply(self, bindings: Collection[Binding], admin: pika.channel.Channel) -> Steps:
+        An actor that ``is_back`` may have declared deleted exchanges again, so all bindings are renewed.
+        """
+        prefixes = (f"x.{actor}.", topology.waiting_exchange(actor))
+        doubtful = self._missing | self._made if is_back else self._missing
+        late = [binding for binding in doubtful if binding.exchange.startswith(prefixes)]
+        if late:
+            self._operations.begin(partial(self._apply, late, renews=is_back), lambda error: None)
+
+    def _apply(
+        self, bindings: Collection[Binding], admin: pika.channel.Channel, *, renews: bool = False
+    ) -> Steps:
         """Create or delete bindings, according to their current owners.
 
         An event's exchange is not created here, since its source may have left and would never delete it.
@@ -121,7 +127,7 @@ class Bindings:
                 if not wanted:  # not later: `add` would rely on a binding that is about to go
                     self._made.discard(binding)
                     self._missing.discard(binding)
-            if wanted == made:
+            if wanted == made and not (wanted and renews):
                 continue
             if wanted and binding.exchange.endswith(topology.WAITING) and not self._is_provisioned:
                 error = yield self._operations.channels.aside(
@@ -145,6 +151,7 @@ class Bindings:
                 self._made.add(binding)
                 self._missing.discard(binding)
             elif wanted:
+                self._made.discard(binding)
                 self._missing.add(binding)
 
 

@@ -7,7 +7,9 @@ each new connection.
 from __future__ import annotations
 
 import logging
+import math
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -16,16 +18,23 @@ import pika
 import pika.channel
 import pika.exceptions
 
-from roleml.messaging.envelope import Kind
+from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.errors import PRECONDITION_FAILED, name_taken, reply_code
+from roleml.messaging.rabbitmq.errors import (
+    NOT_FOUND,
+    PRECONDITION_FAILED,
+    is_missing_queue,
+    name_taken,
+    reply_code,
+)
 from roleml.messaging.rabbitmq.inbound import Inbound
+from roleml.messaging.rabbitmq.inquiries import Inquiries
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.prefetch import Consumers, Schedule, Take
 from roleml.messaging.rabbitmq.process import Process
 from roleml.messaging.rabbitmq.redeliveries import Acks
-from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one
+from roleml.messaging.rabbitmq.steps import Steps, at_once, consume, one, together
 from roleml.messaging.rabbitmq.topology import OWN_ENDPOINT, Endpoint
 from roleml.shared.deadline import StopDeadline
 
@@ -36,6 +45,8 @@ _NOTHING = Endpoint()
 MOST_HELD = 65_535
 #: The interval of checks whether a window may grow again.
 CATCH_UP_CHECK_S = 0.1
+#: The shortest time between two renewals of an actor's bindings.
+REBIND_PAUSE_S = 1.0
 
 
 class Consumer:
@@ -46,7 +57,13 @@ class Consumer:
     """
 
     def __init__(
-        self, name: str, process: Process, inbound: Inbound, operations: Operations, stop: StopDeadline
+        self,
+        name: str,
+        process: Process,
+        inbound: Inbound,
+        inquiries: Inquiries,
+        operations: Operations,
+        stop: StopDeadline,
     ) -> None:
         self._stop = stop
         self._name = name
@@ -54,7 +71,9 @@ class Consumer:
         self._connection = process.consuming
         self._inbound = inbound
         self._operations = operations
-        operations.owner = self
+        self._inquiries = inquiries
+        operations.owner = inbound.lost_requests.queues = self
+        inquiries.on_silence = self.bind_again
         self._lock = threading.Lock()
         self._endpoints: dict[str, Endpoint] = {}
         self._open: set[str] = set()
@@ -67,6 +86,9 @@ class Consumer:
         self._channel: Any = None
         self._acks: Acks
         self._consumers: Consumers
+        self._next_rebind_s = 0.0
+        #: the id of the connection on which the queues were last ready
+        self._ready_on = ""
 
     # any thread
 
@@ -121,6 +143,7 @@ class Consumer:
             self._operations.run_out_of_turn(topology.declare_event((self._name, name), channel), self._stop)
             with self._lock:
                 self._events.add((name, channel))
+            self._process.exchanges.add_event((self._name, name), channel)
 
     def has_events(self, name: str) -> bool:
         with self._lock:
@@ -144,6 +167,8 @@ class Consumer:
 
         def stop() -> None:
             self._process.detach(self._operations)
+            self._process.exchanges.remove_events(self._name)
+            self._inquiries.pending.clear()
             if self._channel is not None:
                 self._acks.flush()
             self._operations.disconnected()
@@ -158,7 +183,8 @@ class Consumer:
     def make_queues(self, admin: pika.channel.Channel) -> Steps:
         """Declare and consume the queues. Those of the process must be ready."""
         me, again = self._name, self._operations.again
-        channel = self._channel = yield self._operations.open_channel
+        channel, _ = yield at_once(self._operations.open_channel, self._look_for_inbox)
+        self._channel = channel
         self._acks = Acks(self._connection, channel, first=not again)
         self._inbound.reconnected()
         with self._lock:
@@ -203,6 +229,20 @@ class Consumer:
         if again:
             yield from self._verify(admin, endpoints, opened)
 
+    def _look_for_inbox(self, *, callback: Callable[[None], Any]) -> None:
+        """Find out whether the broker has lost its data during an outage. This is a step."""
+
+        def take_answer(error: BaseException | None) -> None:
+            if reply_code(error) == NOT_FOUND:
+                self._inquiries.record_empty_broker()
+            callback(None)
+
+        if self._inquiries.pending and self._ready_on not in ("", self._connection.id):
+            look = one("queue_declare", topology.inbox_queue(self._name), passive=True)
+            self._operations.channels.aside(look)(callback=take_answer)
+        else:
+            callback(None)
+
     def _drain(self, admin: pika.channel.Channel, name: str, endpoint: Endpoint) -> Steps:
         """Empty the queue of a removed role, whose tasks a later role of that name must not run.
 
@@ -243,12 +283,54 @@ class Consumer:
                 raise MsgConnectionError(f"the broker has no consumer for {queue}")
 
     def queues_ready(self) -> None:
+        self._ready_on = self._connection.id
+        self._inquiries.restart()
         if self._operations.again and not self._operations.leaving:
             self._process.monitor.returned(self._name)
 
     def queues_lost(self) -> None: ...
 
+    # see `lost_requests.Queues`
+
+    def serves(self, request: Envelope) -> bool:
+        endpoint = self._endpoints.get(request.target[1], _NOTHING)
+        channels = endpoint.tasks if request.kind is Kind.TASK else endpoint.services
+        return request.kind is Kind.CONTROL or request.channel in channels
+
+    def check_drained(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
+        role = OWN_ENDPOINT if request.kind is Kind.CONTROL else request.target[1]
+        queue, tag = self._queue_and_tag(role, request.kind)
+        consumers, is_drained = self._consumers, False
+
+        def look(admin: pika.channel.Channel) -> Steps:
+            nonlocal is_drained
+            found = (yield partial(admin.queue_declare, queue, passive=True)).method
+            # A further consumer is that of a lost connection, and may hold the request.
+            if not found.message_count and found.consumer_count == consumers.count(tag):
+                yield consumers.await_deliveries
+                is_drained = True
+
+        def conclude(error: BaseException | None) -> None:
+            is_undisturbed = self.ready and consumers is self._consumers and not self._operations.leaving
+            take_answer(is_undisturbed and (is_drained or is_missing_queue(error)))
+
+        self._operations.channels.run(look, conclude)
+
+    def bind_again(self) -> None:
+        def pause(_: BaseException | None) -> None:
+            self._next_rebind_s = time.monotonic() + REBIND_PAUSE_S
+
+        if time.monotonic() >= self._next_rebind_s:
+            self._next_rebind_s = math.inf
+            self._operations.begin(self._bind_again, pause, repeat=False)
+
     # sequences of operations
+
+    def _bind_again(self, admin: pika.channel.Channel) -> Steps:
+        if not self._operations.leaving:
+            with self._lock:
+                routes = topology.request_routes(self._name, self._endpoints)
+            yield together(*[partial(admin.queue_bind, queue, topology.CALL, key) for queue, key in routes])
 
     def _prepare(self, queue: str, tag: str, *, has_window: bool, schedule: Schedule | None = None) -> Take:
         return self._consumers.prepare(
@@ -334,6 +416,7 @@ class Consumer:
         with self._lock:
             events = [event for role, event in self._events if role == name]
             self._events.difference_update((name, event) for event in events)
+        self._process.exchanges.remove_events(self._name, name)
         yield from topology.delete_events(admin, (self._name, name), events)
 
     def _leave(self, admin: pika.channel.Channel) -> Steps:

@@ -21,6 +21,11 @@ CONNECTION_ERRORS = (pika.exceptions.AMQPError, AMQPConnectorException, OSError)
 
 OWN_ERROR = "an error in RoleML (please report it)"
 
+#: The remedy if an exchange that all actors share was deleted.
+RESTORE_EXCHANGE = (
+    "add it as a durable topic exchange, and close the connections of all actors, which then bind again"
+)
+
 #: reply codes of AMQP
 CONNECTION_FORCED, NOT_FOUND, PRECONDITION_FAILED = 320, 404, 406
 
@@ -51,6 +56,25 @@ _HOSTNAME_MISMATCH = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADD
 def reply_code(error: BaseException | None) -> int:
     """Return the AMQP code with which the broker closed a channel, or 0 if it did not."""
     return error.reply_code if isinstance(error, pika.exceptions.ChannelClosedByBroker) else 0
+
+
+def missing_exchange(reason: BaseException) -> str:
+    """Return the exchange for lack of which the broker has closed a channel, or '' for other reasons."""
+    match = re.search("no exchange '([^']+)'", str(reason))
+    return match[1] if match else ""
+
+
+def is_missing_queue(error: BaseException | None) -> bool:
+    """Return true if a queue does not exist. One whose node is down has the same code, but another text."""
+    return reply_code(error) == NOT_FOUND and "no queue" in str(error)
+
+
+def explain_closing(reason: BaseException) -> str:
+    """Return why the broker has closed a channel for sending, with a remedy if actors may not have one."""
+    exchange = missing_exchange(reason)
+    if exchange.startswith("rml."):
+        return f"the exchange {exchange} was deleted. Unless actors may declare it, {RESTORE_EXCHANGE}"
+    return str(reason)
 
 
 def own_error(reason: BaseException) -> BaseException | None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
+from roleml.messaging.mailbox import EXPLAIN
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.call_order import FOLLOWS, EarlyRequests
@@ -20,16 +21,19 @@ from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
+from roleml.messaging.rabbitmq.inquiries import MOST_IDS, OVERDUE, OVERDUE_KIND
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
     has_transfer,
     is_kept,
 )
+from roleml.messaging.rabbitmq.lost_requests import LostRequests
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
 from roleml.messaging.rabbitmq.tasks import ArrivingTasks
+from roleml.messaging.rabbitmq.trials import Trials
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Receiver
 
@@ -50,6 +54,7 @@ class Inbound:
         operations: Operations,
         process_chunks: Chunks,
         line: Line,
+        trials: Trials,
         *,
         callers_repeat_tasks: bool = False,
     ) -> None:
@@ -70,9 +75,11 @@ class Inbound:
             operations,
             self._chunks,
             line,
+            trials,
             callers_repeat_tasks=callers_repeat_tasks,
         )
         self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
+        self.lost_requests = LostRequests(ledger, outbound, connection)
         self.redelivered = 0
 
     def reconnected(self) -> None:
@@ -140,6 +147,7 @@ class Inbound:
         envelope, headers, body = message
         if "question" in headers:
             self._answer_question(envelope, bytes(body))
+            self.lost_requests.search(_overdue_requests(message))
         elif envelope.kind is Kind.SERVICE:
             self._ledger.begin(message.request)
             if method.redelivered and acks.first:
@@ -153,8 +161,10 @@ class Inbound:
         else:
             if envelope.kind is Kind.CONTROL:
                 self._ledger.begin(message.request)
-            elif envelope.kind is Kind.RESULT:
-                self._outbound.settle(envelope)
+                if envelope.channel == EXPLAIN:  # the broker has returned a request to this actor
+                    self.lost_requests.queues.bind_again()
+            elif envelope.kind is Kind.RESULT and not self._outbound.settle(envelope):
+                return
             if has_transfer(headers) and not is_kept(headers):
                 self._deliver_large(message, self._chunks[method.consumer_tag])
             else:
@@ -175,3 +185,11 @@ class Inbound:
             self._outbound.tell_outcome(
                 envelope._replace(id=request_id, source=(envelope.source[0], endpoint))
             )
+
+
+def _overdue_requests(question: Incoming) -> list[Envelope]:
+    """Return the requests that a question names in its headers, if it is an inquiry."""
+    ids, kind = question.headers.get(OVERDUE), question.headers.get(OVERDUE_KIND)
+    if not isinstance(ids, str) or kind not in (Kind.SERVICE.value, Kind.TASK.value, Kind.CONTROL.value):
+        return []
+    return [question.envelope._replace(kind=Kind(kind), id=each) for each in ids.split()[:MOST_IDS]]

@@ -27,6 +27,7 @@ from roleml.messaging.rabbitmq.chunks import (
 )
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
+from roleml.messaging.rabbitmq.inquiries import GONE, NOT_SERVED, PROBE, Inquiries
 from roleml.messaging.rabbitmq.large_bodies import (
     Note,
     Reference,
@@ -50,6 +51,9 @@ WORTH_SHARING_BYTES = 16 << 10
 RECEIVERS_BYTES = 96 << 10
 #: After this time in milliseconds, the broker drops a waiting service request. Its caller has failed by then.
 SERVICE_EXPIRATION = "60000"
+#: After an outage, the queues of others may be missing for a moment. A returned task or result is then sent
+#: again after each of these pauses.
+RESEND_PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)
 
 
 class _Route(NamedTuple):
@@ -92,6 +96,7 @@ class Outbound:
         #: the last task between two roles, until its result; see `call_order`
         self._last_tasks: dict[Roles, Outgoing] = {}
         self._last_tasks_lock = threading.Lock()
+        self.inquiries = Inquiries(name, publisher, monitor, consuming, self._return)
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send one body to several targets. All envelopes are of one kind."""
@@ -99,8 +104,14 @@ class Outbound:
         ahead = _goes_ahead(nbytes, len(envelopes), on_cluster=self._consuming.on_cluster)
         frame = b"" if ahead else body.to_frame()
         messages = [self._message(envelope, frame, ahead=ahead) for envelope in envelopes]
-        if wants_reply(first):
+        expects_reply = wants_reply(first)
+        if expects_reply:
             self._monitor.expect_replies(messages)
+        if expects_reply or first.kind is Kind.TASK:
+            for message in messages:
+                self.inquiries.pending[message.headers["id"]] = message
+            if not self.inquiries.has_timer:
+                self._consuming.post(self.inquiries.set_timer)
         if ahead:
             self._send_large(messages, body)
         else:
@@ -139,32 +150,54 @@ class Outbound:
             Outgoing(topology.CALL, key, headers, frame[:LARGEST_BYTES], persistent=True, on_confirm=released)
         )
 
-    def fail(self, request: Envelope, text: str) -> None:
+    def fail(self, request: Envelope, text: str, remark: str = "") -> None:
         """Reply to a request with an error."""
         reply = Envelope(
-            Kind.RESULT, request.id, request.target, request.source, request.channel, answer=Answer.FAILURE
+            Kind.RESULT,
+            request.id,
+            request.target,
+            request.source,
+            request.channel,
+            answer=Answer.FAILURE,
+            key=remark,
         )
         self.send([reply], Codec().encode(Failure(FailureKind.FAILED, text, "", "").parts()))
 
-    def tell_outcome(self, request: Envelope) -> None:
+    def tell_outcome(self, request: Envelope, remark: str = "") -> None:
         """Answer a caller that asks for the outcome of a request: with the reply, if it is kept."""
         outcome = self._ledger.outcome((request.source[0], request.id))
         if isinstance(outcome, Outgoing):
             self._publish(outcome)  # with the old id, so that the caller ignores a duplicate
         elif outcome is Outcome.REPLIED:
             text = f"{request.where} has run, but its reply was lost with the broker"
-            self.fail(request, text)
+            self.fail(request, text, remark)
         elif outcome is Outcome.UNKNOWN:
             lost = "lost with the broker or with an earlier process"
             self.fail(request, f"the request for {request.where} was {lost} of {self._name}")
 
-    def settle(self, reply: Envelope) -> None:
-        """Record that a request has its reply."""
+    def settle(self, reply: Envelope) -> bool:
+        """Record that a request has its reply. Return false for one that only concerns the transport."""
+        if reply.id == PROBE:
+            self.inquiries.record_answer(reply.source[0])
+            return False
+        request = self.inquiries.pending.get(reply.id)
+        is_verdict = reply.key in (GONE, NOT_SERVED)
+        if request is None or request.envelope is None or request.envelope.target[0] != reply.source[0]:
+            self._uploads.release(reply.source[0], reply.id)
+            return not is_verdict
+        if is_verdict and reply.id in self.inquiries.older_than_broker:
+            self._return(request, Absence.EMPTY_BROKER)
+            return False
+        if reply.key == NOT_SERVED:
+            self._return(request, Absence.NOT_BOUND)
+            return False
         self._monitor.settle(self._name, reply.id)
         self._release(reply.target, reply.source, reply.id)
+        return True
 
     def _release(self, source: Address, target: Address, request_id: str) -> None:
         """Drop the records of a message that its target no longer needs."""
+        self.inquiries.pending.pop(request_id, None)
         self._uploads.release(target[0], request_id)
         if self._last_tasks:
             with self._last_tasks_lock:
@@ -222,6 +255,7 @@ class Outbound:
     def _tell_kept(self, task: Outgoing) -> None:
         """Tell the actor that the broker has stored a task."""
         if not task.returned and task.envelope is not None:
+            task.body = b""  # the message is remembered until its result
             self._receiver.kept(task.envelope)
 
     def _unroutable(self, message: Outgoing) -> None:
@@ -229,14 +263,39 @@ class Outbound:
         self._consuming.post(self._tell_unroutable, message)
 
     def _tell_unroutable(self, message: Outgoing) -> None:
-        """Report a returned message to the actor, unless it already knows that the target is offline."""
+        """Report a returned message to the actor, or send it again if its queue may be about to return."""
+        assert message.envelope is not None
+        kind = message.envelope.kind
+        absence = Absence.NOT_BOUND if kind in (Kind.SERVICE, Kind.TASK) else Absence.NO_ACTOR
+        may_resend = kind in (Kind.TASK, Kind.RESULT) and message.persistent and self._monitor.is_patient
+        if message.refused:
+            self._return(message, Absence.REFUSED)
+        elif may_resend and message.returns < len(RESEND_PAUSES_S):
+            self._consuming.after(RESEND_PAUSES_S[message.returns], partial(self._resend, message))
+            message.returns += 1
+        else:
+            self._return(message, absence)
+
+    def _resend(self, message: Outgoing) -> None:
+        """Send a returned message again, unless it is a task that was cancelled or overtaken meanwhile."""
+        envelope = message.envelope
+        assert envelope is not None
+        if envelope.kind is Kind.TASK:
+            last_task = self._last_tasks.get((envelope.source, envelope.target))
+            if envelope.id not in self.inquiries.pending or last_task is None or not last_task.returned:
+                self._return(message, Absence.NOT_BOUND)
+                return
+        message.confirmed = False
+        self._publish(message)
+
+    def _return(self, message: Outgoing, absence: Absence) -> None:
+        """Give a message back to the actor, unless it already knows that the target is offline."""
         envelope = message.envelope
         assert envelope is not None
         self._release(envelope.source, envelope.target, envelope.id)
         if wants_reply(envelope) and not self._monitor.settle(self._name, envelope.id):
             return
-        request = envelope.kind is Kind.SERVICE or envelope.kind is Kind.TASK
-        self._receiver.returned(envelope, Absence.NOT_BOUND if request else Absence.NO_ACTOR)
+        self._receiver.returned(envelope, absence)
         if envelope.kind is Kind.RESULT:
             self._monitor.look_for(envelope.target[0])
 

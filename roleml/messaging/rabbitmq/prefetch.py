@@ -54,6 +54,14 @@ class Consumers:
         tags = [*self._further.pop(tag, ()), tag]
         yield together(*(partial(self._channel.basic_cancel, each) for each in tags))
 
+    def count(self, tag: str) -> int:
+        """Return the number of consumers of the queue whose first consumer has this tag."""
+        return 1 + len(self._further.get(tag, ())) if tag in self._channel.consumer_tags else 0
+
+    def await_deliveries(self, *, callback: Callable[[Any], Any]) -> None:
+        """Make a round trip without an effect, whose answer follows the channel's earlier deliveries."""
+        self._channel.basic_qos(prefetch_count=self._prefetch, callback=callback)
+
     def _through_window(self, queue: str, tag: str, take: Take, schedule: Schedule | None) -> Take:
         further = self._further[tag] = []
 

@@ -50,6 +50,11 @@ def wants_reply(envelope: Envelope) -> bool:
     return bool(envelope.id) and (envelope.kind is Kind.SERVICE or envelope.kind is Kind.CONTROL)
 
 
+def announcement(actor: str, state: str, boot: str) -> dict[str, Any]:
+    """Return the headers of a message about the presence of an actor."""
+    return {"kind": "presence", "actor": actor, "state": state, "boot": boot}
+
+
 class PresenceMonitor:
     """The presence of other actors, for the actors of this process.
 
@@ -75,6 +80,7 @@ class PresenceMonitor:
         self._heard_of: set[str] = set()
         #: (caller, id) -> request without a reply
         self._pending: dict[tuple[str, str], Outgoing] = {}
+        self._listeners: dict[str, Callable[[str], None]] = {}
         # below: only in the consuming connection's thread
         self._patient_until_s = 0.0
         self._doubtful: dict[tuple[str, str], Timer] = {}
@@ -93,8 +99,13 @@ class PresenceMonitor:
             if left:
                 self._watchers[actor] = left
 
+    def listen(self, member: str, listener: Callable[[str], None]) -> None:
+        """Call back with each actor that a member watches, when it has connected or its last will arrives."""
+        self._listeners[member] = listener
+
     def forget(self, member: str) -> None:
         """Forget an actor of this process that is leaving."""
+        self._listeners.pop(member, None)
         for actor, watchers in list(self._watchers.items()):
             if member in watchers:
                 self.unwatch(member, actor)
@@ -103,7 +114,7 @@ class PresenceMonitor:
 
     def announce(self, member: str, state: str) -> None:
         """Announce the state of an actor of this process to its watchers."""
-        headers = {"kind": "presence", "actor": member, "state": state, "boot": self._boots[member]}
+        headers = announcement(member, state, self._boots[member])
         self._publisher.publish(Outgoing(topology.PRESENCE, topology.presence_key(member, state), headers))
 
     def expect_replies(self, messages: Iterable[Outgoing]) -> None:
@@ -118,6 +129,9 @@ class PresenceMonitor:
     def settle(self, member: str, request_id: str) -> bool:
         """Forget a request that has its reply, or will never have one. Return false if it is unknown."""
         return self._pending.pop((member, request_id), None) is not None
+
+    def is_pending(self, member: str, request_id: str) -> bool:
+        return (member, request_id) in self._pending
 
     def look_for(self, actor: str) -> None:
         """Check whether an actor is connected, since a reply to it was returned.
@@ -146,9 +160,12 @@ class PresenceMonitor:
         self._reachable.add(actor)
         self._heard_of.discard(actor)
         ping = Outgoing(topology.CALL, topology.process_key(actor), {"kind": "ping"})
-        ping.on_unroutable = lambda _: self._consuming.post(
-            self._ping_returned, actor, first, patient_until_s
-        )
+
+        def take_returned(_: Outgoing) -> None:
+            if not (ping.refused and ping.refusals):  # that would say nothing about the actor
+                self._consuming.post(self._ping_returned, actor, first, patient_until_s)
+
+        ping.on_unroutable = take_returned
         self._publisher.publish(ping)
 
     def ask_for(self, actor: str) -> Callable[..., None]:
@@ -164,6 +181,19 @@ class PresenceMonitor:
 
     # in the consuming connection's thread
 
+    @property
+    def is_patient(self) -> bool:
+        """True during an outage and shortly after it, while other actors may still be reconnecting."""
+        return time.monotonic() < self._patient_until_s
+
+    def has_will_of(self, actor: str) -> bool:
+        return actor in self._wills
+
+    def doubt(self, actor: str) -> None:
+        """Check an actor that counts as connected, although a ping was returned. Its will may be lost."""
+        if actor in self._reachable:
+            self._ping(actor, patient_until_s=time.monotonic() + MOVE_S)
+
     def disconnected(self) -> None:
         """Let no actor count as down while this process is disconnected."""
         self._patient_until_s = float("inf")
@@ -173,16 +203,16 @@ class PresenceMonitor:
         self._patient_until_s = time.monotonic() + RETURN_S
         for actor in list(self._watchers):
             self._ping(actor)
-        self._ask_for_outcomes()
 
     def returned(self, member: str) -> None:
         """Announce that a member is back, since others may have counted it as lost. It is also informed."""
         self.announce(member, "back")
+        self._ask_for_outcomes(caller=member)  # not earlier: the answers need its inbox
         if member in self._receivers:
             self._receivers[member].presence(member, Presence.READY)
 
-    def _ask_for_outcomes(self, actor: str | None = None) -> None:
-        """Ask one or all of the called actors for the outcomes of the pending requests.
+    def _ask_for_outcomes(self, actor: str | None = None, *, caller: str | None = None) -> None:
+        """Ask one or all of the called actors for the outcomes of the requests of one or all callers.
 
         A killed broker loses requests and replies. A killed process loses requests that it has acknowledged.
         The question takes the route of the requests, so it arrives after all earlier ones.
@@ -192,6 +222,8 @@ class PresenceMonitor:
             envelope = message.envelope
             if envelope is None or not message.published or actor not in (None, envelope.target[0]):
                 continue  # the question would overtake a request that is not published yet
+            if caller not in (None, envelope.source[0]):
+                continue
             key = (envelope.source[0], envelope.kind, envelope.target, envelope.channel)
             questions[key].append(f"{envelope.id} {envelope.source[1]}\n")
         for (member, kind, target, channel), lines in questions.items():
@@ -223,6 +255,9 @@ class PresenceMonitor:
         An actor that has lost only its connection returns within a moment, with its replies. So a last will
         counts only after this moment.
         """
+        if state != "down":
+            for listener in filter(None, map(self._listeners.get, self._watchers.get(actor, ()))):
+                listener(actor)
         if state == "lost":
             self._wills[actor] = boot
             self._doubtful[actor, boot] = self._consuming.after(GRACE_S, partial(self._lost, actor, boot))
@@ -311,8 +346,7 @@ class LastWills:
     def write(self, actor: str) -> None:
         """Publish a will for an actor, which replaces an earlier one."""
         if self._channel is not None and self._channel.is_open and actor in self._boots:
-            headers: dict[str, Any] = {"kind": "presence", "actor": actor, "state": "lost"}
-            headers |= {"boot": self._boots[actor]}
+            headers = announcement(actor, "lost", self._boots[actor])
             # This key has no effect until the broker publishes the will to the presence exchange.
             headers |= {"CC": [topology.presence_key(actor, "lost")]}
             properties = pika.BasicProperties(headers=headers, user_id=self._user)

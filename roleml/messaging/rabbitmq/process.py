@@ -26,6 +26,7 @@ from roleml.messaging.rabbitmq.bindings import Bindings, Subscriptions
 from roleml.messaging.rabbitmq.chunks import FAST_CHUNK_BYTES, STALLED_S, WHOLE_BYTES, Chunks, note_to
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
+from roleml.messaging.rabbitmq.exchanges import DeletedExchanges
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
@@ -49,6 +50,7 @@ from roleml.messaging.rabbitmq.presence import LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Acks, Line, Recent
 from roleml.messaging.rabbitmq.steps import Steps, at_once, together
+from roleml.messaging.rabbitmq.trials import Trials
 from roleml.messaging.rabbitmq.uploads import Uploads
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
@@ -95,7 +97,12 @@ class Process:
         self.channels = Channels(self.consuming)
         self.operations = Operations(self.channels, "this process")
         self.operations.owner = self
-        self.bindings = Bindings(self.operations, is_provisioned=url.identity_of(first) is not None)
+        is_provisioned = url.identity_of(first) is not None
+        self.bindings = Bindings(self.operations, is_provisioned=is_provisioned)
+        self.exchanges = DeletedExchanges(
+            self.operations, url.user, self.boots, is_provisioned=is_provisioned
+        )
+        self.publisher.on_missing_exchange = partial(self.consuming.post, self.exchanges.declare_again)
         self.subscriptions = Subscriptions(self.bindings, self.receivers)
         self.wills = LastWills(self.consuming, url.user, self.boots)
         #: bodies of large events and service requests
@@ -108,6 +115,7 @@ class Process:
         #: actor -> the number of messages in its inbox, if that was just declared with the process's queues
         self.declared_inboxes: dict[str, int] = {}
         self.line = Line()
+        self.trials = Trials(self.consuming)
         self._large_events = LargeEvents(self.chunks, self.subscriptions, self.consuming, self._send_check)
         #: those of the actors
         self._members: list[Operations] = []
@@ -184,20 +192,26 @@ class Process:
             together(declare, self.wills.declare(admin, wills)),
         )
         if missing_exchange is not None:
-            yield from topology.declare_shared_exchanges(self.channels.aside)
+            yield from self.exchanges.declare_shared(admin)
         yield from self.bindings.restore(admin, self.queue)
         yield at_once(
             self.wills.consume(admin, held),
             partial(events.basic_consume, self.queue, take, consumer_tag=tag),
-            self.channels.aside(self._declare_first_inbox),
+            self.channels.aside(self._finish_queues),
         )
 
-    def _declare_first_inbox(self, admin: pika.channel.Channel) -> Steps:
-        """Save the first actor a round trip. If this fails, the actor declares its inbox, and learns why."""
+    def _finish_queues(self, admin: pika.channel.Channel) -> Steps:
+        """Do what the broker may refuse: listen for notices, and save the first actor a round trip.
+
+        If this fails, the actor declares its inbox, and learns why.
+        """
+        self.exchanges.listen(admin, self.queue)
         if not self.operations.again and not self.consuming.on_cluster:  # there, it first takes its name
             self.declared_inboxes[self._first] = yield from topology.declare_inbox(
                 admin, self._first, on_cluster=False, label=self.consuming.label
             )
+        else:  # a refusal must arrive before another sequence gets this channel
+            yield partial(admin.queue_declare, self.queue, passive=True)
 
     def queues_ready(self) -> None:
         for member in self._members:
@@ -264,6 +278,8 @@ class Process:
                     logger.error(text, properties.user_id, e)
             except Exception:  # pika would drop the connection, which all actors of the process use
                 logger.exception("%s while handling a message from %s", OWN_ERROR, headers.get("from"))
+        elif method.routing_key == topology.REBIND_KEY:
+            self.consuming.post(self.exchanges.bind_again)
         acks.done(method.delivery_tag)
         if len(body) >= WHOLE_BYTES:
             acks.flush()  # acknowledged only after it was handled
@@ -300,7 +316,7 @@ class Process:
         if not isinstance(actor, str) or not isinstance(boot, str):
             raise MalformedError("an announcement has no actor or no boot id")
         if state in ("ready", "back"):
-            self.bindings.retry(actor)
+            self.bindings.retry(actor, is_back=state == "back")
         self.monitor.heard(actor, str(state), boot)
 
     def _take_note(self, source: str, note: Note | None) -> None:

@@ -19,6 +19,7 @@ import pika.channel
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.progress import Gauge
 from roleml.messaging.rabbitmq.connection import STEP_TIMEOUT_S, Connection, in_connection_thread
+from roleml.messaging.rabbitmq.errors import explain_closing, missing_exchange, reply_code
 from roleml.messaging.rabbitmq.large_bodies import KIND
 from roleml.messaging.rabbitmq.properties import PropertiesToSend
 from roleml.messaging.rabbitmq.topology import CALL, OWN_ENDPOINT, inbox_key
@@ -39,10 +40,12 @@ AHEAD_S = 2.0
 SHARE_AT_RISK = 1 / 16
 #: The bytes that are sent ahead before anything is known about the line.
 FIRST_AHEAD_BYTES = 128 << 10
-#: The broker may refuse a message because its queue has failed, or is full. It is sent again after this
-#: pause.
+#: The broker may refuse a message because its queue has failed or is full, or its exchange or a permission is
+#: missing. It is sent again after this pause.
 REFUSED_PAUSE_S = 1.0
 MOST_REFUSALS = 10
+#: For this time after a message was given up, others to its destination get only one try.
+HOPELESS_S = 90.0
 #: How long a leaving actor waits for a lost connection, unless that has interrupted an upload.
 RECONNECT_S = 2.0
 
@@ -69,11 +72,18 @@ class Outgoing:
     may_lack_exchange: bool = False
     #: for a chunk: the measurement of its transfer
     gauge: Gauge | None = None
+    #: whether it is dropped if a queue refuses it, since its sender repeats it anyway
+    is_expendable: bool = False
+    #: how often it was returned, and then sent again
+    returns: int = 0
     # set by the publisher
+    confirmed: bool = False
     returned: bool = False
     #: whether the broker has refused it since it was sent last
     refused: bool = False
     refusals: int = 0
+    #: whether its exchange was missing at its last refusal
+    lacked_exchange: bool = False
     #: for a large message: when it left the `Pacer`
     sent_s: float = 0.0
 
@@ -171,6 +181,12 @@ class Publisher:
         self.confirmed_bytes = 0
         #: the total size of the messages that were given to a connection, each counted once
         self.published_bytes = 0
+        #: the number of messages that were given up, since the broker kept refusing them
+        self.given_up = 0
+        #: called with the name of an exchange that a message needs. It must not block.
+        self.on_missing_exchange: Callable[[str], None] = lambda _: None
+        #: (exchange, key) -> the end of `HOPELESS_S`. The key is None if the exchange was missing.
+        self._hopeless_until_s: dict[tuple[str, str | None], float] = {}
         self._room = threading.Condition()
         self._waiting = 0
         self._stopped = False
@@ -270,11 +286,54 @@ class Publisher:
 
     def _closed(self, channel: pika.channel.Channel, reason: BaseException) -> None:
         current = channel in (self._channel, self._refusing) and not self._stopped
-        if current and channel.connection.is_open:
-            if not self._return_without_exchange(reason) and channel is self._channel:
-                logger.error("the broker closed the channel for sending: %s; opening another", reason)
-            self.disconnected()
+        if not current or not channel.connection.is_open:
+            return
+        self._channel = None
+        needs_pause = False
+        if not self._return_without_exchange(reason) and reply_code(reason):
+            needs_pause = self._count_closing(reason)
+        self.disconnected()
+        if needs_pause:
+            self._connection.later(REFUSED_PAUSE_S, self._reopen)
+        else:
             self.connected()
+
+    def _reopen(self) -> None:
+        if self._connection.is_open:
+            self.connected()
+
+    def _count_closing(self, reason: BaseException) -> bool:
+        """Count a refusal for the messages that have closed the channel. Return true if any are repeated."""
+        exchange = missing_exchange(reason)
+        if exchange:
+            self.on_missing_exchange(exchange)
+        tags, why = _culprits(self._unconfirmed, str(reason)), explain_closing(reason)
+        hopeless = []
+        for tag in tags:
+            message = self._unconfirmed[tag]
+            message.lacked_exchange = bool(exchange)
+            if not self._count_refusal(message, why):
+                hopeless.append(self._unconfirmed.pop(tag))
+            elif message.refusals == 1 and tag == tags[0]:
+                logger.warning("the broker closed the channel for sending: %s; trying again", why)
+        self._finish(hopeless, refused=True)
+        return len(hopeless) < len(tags)
+
+    def _count_refusal(self, message: Outgoing, why: str) -> bool:
+        """Return true if a refused message gets another try. Otherwise, count it, and log the first."""
+        now = time.monotonic()
+        destination = (message.exchange, None if message.lacked_exchange else message.key)
+        is_hopeless = now < self._hopeless_until_s.get(destination, 0.0)
+        message.refusals += 1
+        if message.refusals <= MOST_REFUSALS and not is_hopeless:
+            return True
+        self.given_up += 1
+        if not is_hopeless:
+            text = "the broker keeps refusing messages for %s, so they fail or are dropped and counted: %s"
+            logger.error(text, destination[1] or message.exchange, why)
+            recent = {each: until_s for each, until_s in self._hopeless_until_s.items() if now < until_s}
+            self._hopeless_until_s = recent | {destination: now + HOPELESS_S}
+        return False
 
     def _return_without_exchange(self, reason: BaseException) -> bool:
         """Settle the messages that may lack the exchange which the broker names. False if there are none."""
@@ -334,16 +393,19 @@ class Publisher:
                 continue
             del self._unconfirmed[tag]
             done.append(message)
+        self._finish(done, refused=refused)
+
+    def _finish(self, done: list[Outgoing], *, refused: bool) -> None:
+        """Settle messages that the broker has confirmed, or has refused for the last time."""
         large = 0
         for message in done:
+            message.confirmed = True
             if message.gauge is not None:
                 message.gauge.advance(len(message.body))
             if len(message.body) > LARGE_BYTES:
                 large += len(message.body)
                 self._pacer.confirm(message)
             if refused:
-                if message.refusals:
-                    logger.error("the broker refused a message for %s", message.key)
                 message.returned = message.refused = True
             if message.returned or message.on_confirm is not None:
                 message.settle()
@@ -387,10 +449,12 @@ class Publisher:
         On a cluster, the queue of a lost process may have refused it. Others have got it.
         """
         only_processes = message.exchange != CALL or message.key.endswith(".@process")
-        if self._connection.on_cluster and only_processes:
+        message.lacked_exchange = False
+        if (self._connection.on_cluster and only_processes) or message.returned or message.is_expendable:
             return False
-        message.refusals += 1
-        if message.refusals > MOST_REFUSALS or message.returned:
+        if not self._count_refusal(
+            message, "a queue is full (max-length with reject-publish), or has failed"
+        ):
             return False
         message.refused = True
         channel, self._channel = self._channel, None
@@ -399,6 +463,19 @@ class Publisher:
             logger.warning("the broker could not keep a message for %s; sending it again", message.key)
             self._connection.later(REFUSED_PAUSE_S, partial(_close, channel))
         return True
+
+
+def _culprits(unconfirmed: dict[int, Outgoing], reason: str) -> list[int]:
+    """Return the tags of the messages whose key, exchange or size the broker names, or else the first tag."""
+    for describe in (
+        lambda message: f"topic '{message.key}'",
+        lambda message: f"exchange '{message.exchange}'",
+        lambda message: f"message size {len(message.body)} ",
+    ):
+        tags = [tag for tag, message in unconfirmed.items() if describe(message) in reason]
+        if tags:
+            return tags
+    return list(unconfirmed)[:1]
 
 
 def _close(channel: pika.channel.Channel) -> None:

@@ -10,6 +10,7 @@ the broker has stored its result. The `Ledger` decides about each delivery of a 
     redelivery, it is finished     -> DROP         only the acknowledgement was lost
     any delivery, it was cancelled -> DROP
     redelivery, it made progress   -> REQUEUE      an earlier process died during the task, not because of it
+    redelivery, it had to wait     -> REQUEUE      an earlier process died in another's trial: see `trials`
     redelivery, unknown here       -> COUNT        an earlier process died with it: requeue a copy that counts
     a copy with too many deaths    -> DEAD_LETTER
 
@@ -112,6 +113,12 @@ class Ledger:
         self._finished = Recent(remembered)
         self._crashes: dict[Key, int] = {}
         self._survived: set[Key] = set()
+        #: apart from the answered requests, which must not displace one that runs for long
+        self._running = Recent(remembered)
+        #: the tasks whose copies the broker has yet to confirm
+        self.requeuing: set[Key] = set()
+        #: the requests that `lost_requests` searches; false for a task that has been delivered meanwhile
+        self.missing: dict[Key, bool] = {}
 
     def add_if_new(self, message: Key) -> bool:
         """Record a message. Return false for a duplicate."""
@@ -121,21 +128,24 @@ class Ledger:
 
     def begin(self, request: Key) -> None:
         """Record a request. It has no reply yet."""
-        if request not in self._requests:
-            self._requests.record(request, Outcome.RUNNING)
+        if request[1] and request not in self._requests:
+            self._running.record(request)
 
     def reply(self, request: Key, reply: Outgoing | None) -> None:
         """Record that the reply was sent, and keep it unless it is None."""
-        if request in self._requests:
-            self._requests[request] = Outcome.REPLIED
+        if request in self._running:
             if reply is not None:
                 self._replies.record(request, reply)
+            self._requests.record(request, Outcome.REPLIED)
+            self._running.pop(request, None)
 
     def is_running(self, request: Key) -> bool:
-        return self._requests.get(request) is Outcome.RUNNING
+        return request in self._running
 
     def outcome(self, request: Key) -> Outgoing | Outcome:
         """Return the reply, if it is kept."""
+        if request in self._running:
+            return Outcome.RUNNING
         reply: Outgoing | None = self._replies.get(request)
         return reply or self._requests.get(request, Outcome.UNKNOWN)
 
@@ -145,8 +155,21 @@ class Ledger:
         """Do not count the next redelivery of these tasks as a death: they made progress before it."""
         self._survived.update(tasks)
 
-    def decide(self, task: Key, *, redelivered: bool, crashes: int) -> Decision:
-        """Decide about a delivery of a task. Its message has the number of earlier ``crashes``."""
+    def decide(
+        self,
+        task: Key,
+        *,
+        redelivered: bool,
+        crashes: int,
+        is_excused: bool = False,
+        limit: int = MAX_CRASHES,
+    ) -> Decision:
+        """Decide about a delivery of a task. Its message has the number of earlier ``crashes``.
+
+        The last death does not count for a task that ``is_excused``. At the ``limit``, it is dead-lettered.
+        """
+        if task in self.missing:
+            self.missing[task] = False
         if task in self._tasks:
             return Decision.HOLD
         if task in self._finished:
@@ -159,11 +182,13 @@ class Ledger:
             return Decision.REQUEUE
         if crashes < counted:
             return Decision.DROP
+        if redelivered and is_excused:
+            return Decision.REQUEUE
         if redelivered:
             self._crashes[task] = crashes + 1
             return Decision.COUNT
         self._crashes.pop(task, None)
-        if crashes < MAX_CRASHES:
+        if crashes < limit:
             return Decision.RUN
         self._finished.record(task)
         return Decision.DEAD_LETTER
@@ -180,6 +205,10 @@ class Ledger:
 
     def has_arrived(self, task: Key) -> bool:
         return task in self._tasks or task in self._finished
+
+    def has_task(self, task: Key) -> bool:
+        """Return true if a task is in this process, and the broker has not stored its result yet."""
+        return task in self._tasks or task in self.requeuing
 
     def held(self, task: Key) -> Held | None:
         return self._tasks.get(task)

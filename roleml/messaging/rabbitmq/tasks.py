@@ -9,6 +9,7 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
     the actor stops        `give_back` appends a copy to the queue, for the next process.
     the process dies       The broker requeues the task. The next process replaces it by a copy that counts
                            the death in its header ``crashes``, and runs the copy.
+    the second one dies    The task is a suspect, and runs alone: see `trials`.
     the third one dies     The task goes to the dead-letter queue, and its caller gets an error.
 
 The chunks of a large body stay in the queue with their task, so that it survives both its caller and its
@@ -43,7 +44,24 @@ from roleml.messaging.rabbitmq.large_bodies import (
 )
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
-from roleml.messaging.rabbitmq.redeliveries import NARROW_CHUNKS, Acks, Decision, Held, Ledger, Line
+from roleml.messaging.rabbitmq.redeliveries import (
+    MAX_CRASHES,
+    NARROW_CHUNKS,
+    Acks,
+    Decision,
+    Held,
+    Ledger,
+    Line,
+)
+from roleml.messaging.rabbitmq.trials import (
+    MAX_SHARED_CRASHES,
+    SUSPECT_CRASHES,
+    TRIAL,
+    Candidate,
+    Trials,
+    after_trial,
+    was_on_trial,
+)
 from roleml.messaging.rabbitmq.validation import Incoming
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -67,6 +85,7 @@ class ArrivingTasks:
         operations: Operations,
         chunks: defaultdict[str, Chunks],
         line: Line,
+        trials: Trials,
         *,
         callers_repeat_tasks: bool,
     ) -> None:
@@ -78,6 +97,7 @@ class ArrivingTasks:
         self._operations = operations
         self._chunks = chunks
         self._line = line
+        self._trials = trials
         self._callers_repeat_tasks = callers_repeat_tasks
         self._backlogs: dict[str, Backlog] = {}
 
@@ -111,12 +131,16 @@ class ArrivingTasks:
             task = _counted(task, "requeued")
         envelope, headers, tags = task.envelope, task.headers, [method.delivery_tag]
         crashes, requeued = _count_in(headers, "crashes"), _count_in(headers, "requeued")
-        decision = self._ledger.decide(task.request, redelivered=from_earlier, crashes=crashes)
+        decision = self._ledger.decide(
+            task.request,
+            redelivered=from_earlier,
+            crashes=crashes,
+            is_excused=crashes >= SUSPECT_CRASHES and not was_on_trial(task),
+            limit=MAX_SHARED_CRASHES if TRIAL in headers else MAX_CRASHES,
+        )
         backlog = self._backlogs.get(method.consumer_tag)
         if decision is Decision.COUNT or decision is Decision.REQUEUE:
-            # The copy is appended to the queue. Its chunks remain in their place.
-            release = partial(self._connection.post, acks.release, tags)
-            self._outbound.requeue(_counted(task, "crashes") if decision is Decision.COUNT else task, release)
+            self._replace_by_copy(task, partial(acks.release, tags), has_died=decision is Decision.COUNT)
             if backlog is not None:
                 backlog.expect_copy(envelope)
             return
@@ -132,13 +156,35 @@ class ArrivingTasks:
         if decision is Decision.DROP:
             acks.release(tags)
         elif decision is Decision.DEAD_LETTER:
-            self._dead_letter(complete, crashes, partial(self._connection.post, acks.release, tags))
+            self._dead_letter(complete, headers, partial(self._connection.post, acks.release, tags))
         else:
             self._ledger.hold(task.request, Held(task, acks, tags))
             if decision is Decision.RUN and backlog is not None:
                 backlog.add(complete, requeued)
             elif decision is Decision.RUN:
-                self._handover.deliver(complete)
+                self._start(complete)
+
+    def _replace_by_copy(self, task: Incoming, release: Callable[[], None], *, has_died: bool) -> None:
+        """Append a copy of an earlier process's task to the queue. Its chunks remain in their place."""
+
+        def end_requeuing() -> None:
+            self._ledger.requeuing.discard(task.request)
+            release()
+
+        self._ledger.requeuing.add(task.request)
+        copy = after_trial(_counted(task, "crashes") if has_died else task, has_died=has_died)
+        self._outbound.requeue(copy, partial(self._connection.post, end_requeuing))
+
+    def _start(self, task: Incoming) -> None:
+        """Hand a task over, unless it has to wait for a trial. A manager's commands wait for no suspect."""
+        held = self._ledger.held(task.request)
+        crashes = 0 if held is None else held.message.headers.get("crashes", 0)
+        must_wait = self._trials.is_active and task.envelope.target[1] != topology.OWN_ENDPOINT
+        if must_wait or crashes >= SUSPECT_CRASHES:
+            send_copy = partial(self._outbound.requeue, released=None)
+            self._trials.add(Candidate(task, crashes, self._ledger, self._handover.deliver, send_copy))
+        else:
+            self._handover.deliver(task)
 
     def _with_body(self, task: Incoming, chunks: Chunks, decision: Decision) -> tuple[Incoming, list[int]]:
         """Return a task with its body or a reference to the spare copy, and the deliveries of its chunks.
@@ -165,7 +211,10 @@ class ArrivingTasks:
             self._fail_as_cancelled(same)
             if self._ledger.held(request := (same.source[0], same.id)) is None:  # its copy is on the way
                 self._ledger.cancel(request)
-        for task in self._handover.waiting_tasks():
+        behind_trial = [
+            each.task for each in self._trials.waiting if each.ledger is self._ledger and each.held
+        ]
+        for task in (*self._handover.waiting_tasks(), *behind_trial):
             if _is_same_task(task.envelope, cancellation.envelope):
                 self._fail_as_cancelled(task.envelope)
                 self._ledger.cancel(task.request)
@@ -182,15 +231,17 @@ class ArrivingTasks:
         """
         for held in self._ledger.give_up():
             release = partial(self._connection.post, held.acks.release, held.tags[:1])
-            self._outbound.requeue(_counted(held.message, "requeued"), release)
+            self._outbound.requeue(after_trial(_counted(held.message, "requeued"), has_died=False), release)
 
-    def _dead_letter(self, task: Incoming, crashes: int, release: Callable[[], object]) -> None:
+    def _dead_letter(self, task: Incoming, headers: Mapping[str, Any], release: Callable[[], object]) -> None:
         """Move a task that kills its actor to the dead-letter queue, and report this to its caller."""
-        envelope = task.envelope
+        envelope, crashes = task.envelope, headers["crashes"]
         text = (
             f"{envelope.where} was dead-lettered: actor {self._name} died {crashes} times while running it; "
             f"the broker keeps it in the queue {topology.dead_queue(self._name)}"
         )
+        if TRIAL in headers:
+            text += ". Other tasks ran beside it, and one of them may be the cause"
         logger.error("%s", text)
 
         def declared(error: BaseException | None) -> None:
@@ -246,7 +297,7 @@ class ArrivingTasks:
     def _let_go(self, consumer_tag: str) -> None:
         backlog = self._backlogs.pop(consumer_tag)
         for task in backlog.in_order():
-            self._handover.deliver(task)
+            self._start(task)
 
 
 def _count_in(headers: Mapping[str, Any], name: str) -> int:

@@ -6,7 +6,7 @@ and roles have no dots, so they can be extracted from a name. `observers` descri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterable
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,6 +22,9 @@ CALL = "rml.call"
 """The topic exchange for messages to one actor."""
 PRESENCE = "rml.presence"
 """The topic exchange for presence."""
+
+#: The key, at each of these two, of the notice that the other one was deleted with all its bindings.
+REBIND_KEY = "rml.rebind"
 
 #: The end of the name of each `waiting_exchange`.
 WAITING = ".@waiting"
@@ -69,6 +72,14 @@ def user_of(application: str, actor: str) -> str:
 def request_queue(actor: str, endpoint: str, kind: Kind) -> str:
     """Return the queue for the services or the tasks of a role."""
     return inbox_queue(actor) if endpoint == OWN_ENDPOINT else f"q.{actor}.{endpoint}.{kind.value}s"
+
+
+def queue_of(request: Envelope) -> str:
+    """Return the queue through which a request reaches its actor."""
+    actor, endpoint = request.target
+    return (
+        inbox_queue(actor) if request.kind is Kind.CONTROL else request_queue(actor, endpoint, request.kind)
+    )
 
 
 def consumer_tag(actor: str, endpoint: str, kind: Kind) -> str:
@@ -151,6 +162,17 @@ def request_key(actor: str, endpoint: str, kind: Kind, channel: str) -> str:
     return key if endpoint == OWN_ENDPOINT else f"{key}.{channel}"
 
 
+def request_routes(actor: str, endpoints: Mapping[str, Endpoint]) -> list[tuple[str, str]]:
+    """Return the queue and the key of each binding for the requests and replies to an actor."""
+    routes = [(inbox_queue(actor), inbox_key(actor))]
+    for name, endpoint in endpoints.items():
+        services = () if name == OWN_ENDPOINT else endpoint.services
+        for kind, channels in ((Kind.SERVICE, services), (Kind.TASK, endpoint.tasks)):
+            queue = request_queue(actor, name, kind)
+            routes += [(queue, request_key(actor, name, kind, each)) for each in channels]
+    return list(dict.fromkeys(routes))
+
+
 def inbox_key(actor: str) -> str:
     return f"to.{actor}.@inbox"
 
@@ -158,6 +180,11 @@ def inbox_key(actor: str) -> str:
 def process_key(actor: str) -> str:
     """Return the key for pings and chunks of service requests. It is bound while the actor is connected."""
     return f"to.{actor}.@process"
+
+
+def unbound_key(actor: str) -> str:
+    """Return a key that no actor binds. Unless the broker returns its message, there is a foreign binding."""
+    return f"to.{actor}.@nobody"
 
 
 def dead_key(actor: str) -> str:
@@ -250,14 +277,6 @@ def wills_arguments() -> dict[str, Any]:
 def check_shared_exchanges(channel: pika.channel.Channel) -> Steps:
     """Fail unless the exchanges exist that all actors share."""
     yield together(*[partial(channel.exchange_declare, each, passive=True) for each in (CALL, PRESENCE)])
-
-
-def declare_shared_exchanges(aside: Callable[[ChannelSteps], Callable[..., Any]]) -> Steps:
-    """Declare the exchanges that all actors share. A provisioned broker already has them."""
-    for exchange in (CALL, PRESENCE):
-        missing = yield aside(one("exchange_declare", exchange, passive=True))
-        if missing is not None:  # if this is refused, the error appears when the exchange is used
-            yield aside(one("exchange_declare", exchange, "topic", durable=True))
 
 
 def _declare(

@@ -91,9 +91,10 @@ class RabbitTransport(Transport):
             operations,
             process.chunks,
             process.line,
+            process.trials,
             callers_repeat_tasks=self.callers_repeat_tasks,
         )
-        self._consumer = Consumer(name, process, self._inbound, operations, stop)
+        self._consumer = Consumer(name, process, self._inbound, outbound.inquiries, operations, stop)
         is_provisioned = self._parsed.identity_of(name) is not None
         self._roll_calls = RollCalls(name, process, stop, is_provisioned=is_provisioned)
         self._receiver, self._outbound = receiver, outbound
@@ -105,6 +106,7 @@ class RabbitTransport(Transport):
             self._consumer.stop()
             leave(self._url, name, stop)
             raise
+        process.monitor.listen(name, outbound.inquiries.restart)
 
     def stop(self) -> None:
         if not self._started:
@@ -208,6 +210,8 @@ class RabbitTransport(Transport):
             rejected.update(
                 {reason.name.lower(): count for reason, count in validator.rejected.copy().items()}
             )
+        if process.publisher.given_up:
+            rejected["refused_by_broker"] = process.publisher.given_up
         arriving = [*self._inbound.arriving(), *process.chunks.arriving()]
         return Stats(
             arriving,

@@ -18,6 +18,7 @@ from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
+from roleml.messaging.rabbitmq.trials import Trials
 from roleml.messaging.rabbitmq.uploads import Uploads
 from roleml.messaging.rabbitmq.validation import Validator
 from roleml.messaging.transport import Absence, Presence
@@ -49,7 +50,7 @@ class Place:
         )
         self.inbound = Inbound(
             name, Validator(name, identity=None), self.ledger, self.outbound, self, connection,
-            cast(Operations, self), self.chunks, Line(),
+            cast(Operations, self), self.chunks, Line(), Trials(connection),
         )  # fmt: skip
         self.acks = Acks(connection, cast(Any, self))
         self._tags = 0
@@ -58,6 +59,7 @@ class Place:
 
     is_open = True
     on_cluster = False
+    received_bytes = 0
 
     def post(self, action: Callable[..., Any], *arguments: Any) -> None:
         action(*arguments)

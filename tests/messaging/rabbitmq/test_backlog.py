@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -137,11 +138,16 @@ def test_tasks_start_in_the_order_sent_however_many_of_them_each_process_gave_ba
     assert tasks(consume(queue, 2 * len(queue))) == sent
 
 
-def test_a_task_that_makes_progress_keeps_its_place_through_several_deaths() -> None:
+def test_a_task_that_makes_progress_keeps_its_place_through_several_deaths(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("roleml.messaging.rabbitmq.trials.ALONE_S", 0.0)
     queue: list[Stored] = [(task_id, {}) for task_id in "123"]
     for _ in range(2):
         redelivered = [(task_id, more | {"redelivered": True}) for task_id, more in queue]
         place = consume(redelivered, 6, made_progress="2")
+        for _ in range(3):  # a trial begins, is shared, and ends
+            place.wait()
         assert tasks(place) == ["1", "2", "3"]
         queue = [(held.message.envelope.id, dict(held.message.headers)) for held in place.ledger.give_up()]
     assert {task_id: more.get("crashes", 0) for task_id, more in queue} == {"1": 2, "2": 0, "3": 2}

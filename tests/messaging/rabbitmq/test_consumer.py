@@ -34,7 +34,7 @@ class Broker:
         self.operations.open_channel = lambda callback: callback(self)
         self.operations.channels.aside = lambda steps: lambda callback: callback(self.run(steps))
         self.operations.run = self.operations.run_if_ready = self.run
-        self.consumer = Consumer("a", self.process, self.inbound, self.operations, StopDeadline())
+        self.consumer = Consumer("a", self.process, self.inbound, Mock(), self.operations, StopDeadline())
 
     def run(self, make_steps: Any, _: object = None) -> None:
         steps, answers = make_steps(self), [None]

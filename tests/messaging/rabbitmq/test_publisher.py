@@ -129,7 +129,7 @@ def test_a_message_is_given_up_after_many_refusals(caplog: pytest.LogCaptureFixt
     assert (news, len(broker.sent)) == ([], MOST_REFUSALS + 1)
     broker.answer(NACK, 1)
     assert (news, broker.planned) == (["no a", "a"], [])
-    assert caplog.messages.count("the broker refused a message for a") == 1
+    assert caplog.text.count("the broker keeps refusing messages for a,") == 1
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,97 @@
+"""A callee's search for the requests that a caller misses: see `inquiries`.
+
+The broker has confirmed each of these requests. So one is gone if it is neither in this process, nor in its
+queue, nor on the line between the two. The search takes nothing from the queue, and adds nothing to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+from roleml.messaging.envelope import Envelope, Kind
+from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.inquiries import GONE, NOT_SERVED
+from roleml.messaging.rabbitmq.outbound import Outbound
+from roleml.messaging.rabbitmq.redeliveries import REMEMBERED, Key, Ledger, Outcome
+
+#: The pause between two looks at the queue. A stopping process, or an operator, may still requeue a task.
+SECOND_LOOK_S = 10.0
+
+
+class Queues(Protocol):
+    """The queues of an actor. For the consuming connection's thread."""
+
+    def serves(self, request: Envelope) -> bool:
+        """Return true if a role of the actor has the channel of a request."""
+
+    def check_drained(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
+        """Find out whether all messages from the queue of a request have arrived. In doubt, they have not."""
+
+    def bind_again(self) -> None:
+        """Restore the actor's bindings, in case one was removed."""
+
+
+class LostRequests:
+    """The searches of one actor. For the consuming connection's thread."""
+
+    def __init__(self, ledger: Ledger, outbound: Outbound, connection: Connection) -> None:
+        self._ledger = ledger
+        self._outbound = outbound
+        self._connection = connection
+        #: must be set before the first message arrives
+        self.queues: Queues
+
+    def search(self, requests: list[Envelope]) -> None:
+        """Fail those requests to one channel that are gone, and repeat the kept replies to the others."""
+        missing = []
+        for request in requests:
+            key = _key_of(request)
+            if request.kind is not Kind.TASK and self._ledger.outcome(key) is not Outcome.UNKNOWN:
+                self._outbound.tell_outcome(request, GONE)
+            elif not self._ledger.has_task(key) and key not in self._ledger.missing:
+                missing.append(request)
+        if missing and len(self._ledger.missing) < REMEMBERED:
+            self._ledger.missing.update(dict.fromkeys(map(_key_of, missing), True))
+            self.queues.check_drained(missing[0], partial(self._look_again, missing))
+
+    def _look_again(self, requests: list[Envelope], is_drained: bool) -> None:
+        if is_drained:
+            look = partial(self.queues.check_drained, requests[0], partial(self._conclude, requests))
+            self._connection.after(SECOND_LOOK_S, look)
+        else:
+            self._conclude(requests, is_drained)
+
+    def _conclude(self, requests: list[Envelope], is_drained: bool) -> None:
+        for request in requests:
+            if self._ledger.missing.pop(_key_of(request), False) and is_drained:
+                self._fail(request)
+
+    def _fail(self, request: Envelope) -> None:
+        key = _key_of(request)
+        if self._ledger.has_arrived(key):  # if its result is still on the way, this failure is behind it
+            inbox = topology.inbox_queue(request.source[0])
+            text = f"{request.where} has run, but its result was lost: {_likely_causes(inbox)}"
+            self._outbound.fail(request, text, GONE)
+            return
+        if request.kind is not Kind.TASK and self._ledger.outcome(key) is not Outcome.UNKNOWN:
+            return
+        queue = topology.queue_of(request)
+        text = f"the {request.kind.value} {request.where} was lost: {_likely_causes(queue)}"
+        if request.kind is Kind.TASK:
+            text += ". A queue also expires after seven days without its actor. The task is not sent again"
+        self._outbound.fail(request, text, GONE if self.queues.serves(request) else NOT_SERVED)
+        self.queues.bind_again()
+
+
+def _likely_causes(queue: str) -> str:
+    return (
+        f"the queue {queue} was probably purged, deleted or not bound, or a policy of the broker has dropped "
+        "the message (expires, message-ttl or max-length; 'roleml doctor' lists them)"
+    )
+
+
+def _key_of(request: Envelope) -> Key:
+    return request.source[0], request.id
