@@ -44,6 +44,7 @@ def register(commands: Any) -> None:
     add("folder", metavar="RUN", help="folder or id of a run, or 'last'")
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
     add("--model", help="your own model, as in the training, such as my_app.CNN")
+    add("--client", metavar="NAME", help="use the own model of this simulated client, as of fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
     parser.set_defaults(run=run)
@@ -71,7 +72,9 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
 
     folder = find_folder(arguments.folder)
     try:
-        predictor = load(folder, arguments.model, **given_flags(arguments, _options()))
+        predictor = load(
+            folder, arguments.model, client=arguments.client, **given_flags(arguments, _options())
+        )
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
         classes = predictor.classes if arguments.proba else ()
@@ -105,8 +108,12 @@ def _lines(predictor: Predictor, sources: list[str], proba: bool, column: str | 
         images = _images(Path(source)) if predictor.preparation and predictor.preparation.of_files else []
         if column and (images or not Path(source).is_file()):
             raise CommandError(f"--id names a column, but {source} is not the file of a table")
-        blocks = predictor.score_blocks(images or source)
-        found = (pair for scores in blocks for pair in zip(predictor.decide(scores), scores, strict=True))
+        found: Iterator[tuple[Any, Any]]
+        if predictor.gives_answers:
+            found = ((answer, None) for answer in predictor.predict(Path(source)))
+        else:
+            blocks = predictor.score_blocks(images or source)
+            found = (pair for scores in blocks for pair in zip(predictor.decide(scores), scores, strict=True))
         ids = predictor.cells(source, column) if column else None
         for at, (prediction, row) in enumerate(found):
             place = [images[at], 1] if images else [source, at + 1 if ids is None else ids[at]]

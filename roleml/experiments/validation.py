@@ -152,6 +152,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
     `sample` has the submitter's data, if there are any.
     """
     from roleml.experiments.checks.trial import model_warnings, try_model_on_cpu
+    from roleml.library.models.arrays import named
 
     short = experiment.short
     description = experiment.description
@@ -172,9 +173,11 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
         model = try_model_on_cpu(plan, description, None if experiment.overridden_roles else sample)
         for text in model_warnings(plan, description, model, sample):
             logger.warning("%s", text)
+        if model is not None and plan.options.model is not None:
+            description = replace(description, parameter_names=list(named(model.get_params())))
     _log_leaks(sample)
     if sample is None or sample.source.datasets is None:
-        return experiment.as_validated()
+        return experiment.as_validated(description)
     datasets = sample.source.datasets
     draws = datasets.is_random and not datasets.workers(sample.indices("train")).count
     return experiment.as_validated(

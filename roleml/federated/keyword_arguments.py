@@ -176,8 +176,8 @@ class TrainKeywords(TypedDict, total=False):
     """number, date, category or a list of categories, by column."""
     rename: Mapping[Any, Any] | None
     """new names of columns and values, as in {Gender: Sex, Sex: {female: F}}."""
-    text: str | None
-    """the column with texts, which the model gets as strings."""
+    text: str | Sequence[str] | Array | None
+    """the column with texts or messages; for a prompt with answers, also a list of columns."""
     files: str | None
     """the column with the names of image files."""
     header: Integer | None

@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from roleml.experiments.short_form.compat import described
+from roleml.library.prediction.client_weights import read_client_weights
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
+from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError, reading
@@ -28,6 +30,7 @@ def load(
     *,
     model_args: Mapping[str, Any] | None = None,
     device: object = None,
+    client: str | None = None,
     **options: Any,
 ) -> Predictor:
     """Return the model of a run, which prepares new samples as the training did.
@@ -41,6 +44,8 @@ def load(
             estimator of scikit-learn, or a pretrained model by name.
         model_args: those arguments of the model that are Python objects. The others are saved.
         device: the device that predicts, such as "cuda" or a `torch.device`. By default, that of `model`.
+        client: the name of a simulated client, such as "north" or "client1", to get its own model. The
+            clients of `fedbn`, `ditto`, `gossip` and `local` have one.
         options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
             differ.
 
@@ -51,11 +56,16 @@ def load(
     folder = find_folder(run)
     if folder.is_file():  # the model
         folder = folder.parent
-    description, folder = _find_last_complete_model(folder)
+    description, model_folder = _find_last_complete_model(folder)
+    weights = None
+    if client is not None:
+        weights = read_client_weights(model_folder, str(client), RunNotes.read(folder).clients)
     may_name_user_code = isinstance(model, str) or "transforms" in options
     import_folders = [Path.cwd()] if may_name_user_code else []
     with importing_from(import_folders):
-        return predictor_of(folder, description, model, model_args, device=device, **options)
+        return predictor_of(
+            model_folder, description, model, model_args, device=device, client_weights=weights, **options
+        )
 
 
 def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:

@@ -26,6 +26,7 @@ from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import RunView
 from roleml.hub.common.status_text import state_and_refusals
 from roleml.library.models.files import load_params, model_file
+from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model
 from roleml.library.script_clients.roles import Weights
@@ -214,7 +215,11 @@ def _next_step_lines(run: Run) -> Iterator[Line]:
     files = list(run.folder.glob("model.*"))
     yield from (("model", os.path.join(folder, file.name)) for file in files)
     if (run.folder / PREDICTOR).exists():
-        model = ", model" if needs_model(description_in(run.folder)) else ""
-        yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
+        description = description_in(run.folder)
+        model = ", model" if needs_model(description) else ""
+        if description.get("partial"):
+            yield "predict", WHERE_SITES_KEEP_MODELS
+        else:
+            yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
     if any(file.suffix != ".json" for file in files) and not value_at(run.details, OPTIONS, "epsilon"):
         yield "continue", f"the same call with start_from={folder!r}"

@@ -28,12 +28,14 @@ from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.testing import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
+from roleml.library.algorithms.registry import has_personal_models, make_algorithm
 from roleml.library.architectures import make_architecture
 from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.data.baseline import absent_classes, baseline_of, rare_classes
 from roleml.library.data.data import Data, not_warning
+from roleml.library.data.strings import some
 from roleml.library.external_validation.caveats import caveats_of_clients
 from roleml.library.frameworks.input_scaling import STANDARDISED, standardised_columns
 from roleml.library.frameworks.remarks import guess_notes, target_scaling_notes
@@ -45,6 +47,7 @@ from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.models.files import load_params, model_file
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
+from roleml.library.prediction.client_weights import clients_file, stored_clients
 from roleml.library.prediction.saved import needs_model
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.library.rounds.participation import Participation
@@ -77,7 +80,7 @@ _REAL_ACTORS_WAIT = (
     "these rounds go on without offline devices; real actors with checkpoints would wait for them, unless "
     "'wait_for_lost' is false"
 )
-_CANNOT_PREDICT = "this model cannot predict, since the clients keep a part of it"
+_CANNOT_PREDICT = "the shared model alone cannot predict, since the clients keep a part of it"
 
 
 class Overview:
@@ -493,10 +496,14 @@ class Overview:
         yield "report", os.path.join(folder, PAGE)
         model_path = str(self._model.file).replace("$run", folder)
         yield "model", model_path
+        clients = list(stored_clients(outcome.run.folder, self.experiment.notes.clients))
+        if clients:
+            yield "by client", f"{clients_file(Path(folder))}, for {some(clients, 3)}"
         if self.partial:
             yield "note", _CANNOT_PREDICT
-        else:
-            hint = self._prediction_hint(outcome.run.folder, folder, in_python=command is None)
+        if clients or not self.partial:
+            client = clients[0] if clients and self._has_personal_models() else None
+            hint = self._prediction_hint(outcome.run.folder, folder, command is None, client)
             if hint is not None:
                 yield "predict", hint
         to_continue: dict[str, Any]
@@ -561,21 +568,33 @@ class Overview:
                 workers = useful_workers(experiment)
             return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients) // workers)
 
-    def _prediction_hint(self, folder: Path, shown_folder: str, in_python: bool) -> str | None:
+    def _has_personal_models(self) -> bool:
+        with importing_from([self.plan.folder]):
+            return has_personal_models(make_algorithm(self._method.algorithm))
+
+    def _prediction_hint(
+        self, folder: Path, shown_folder: str, in_python: bool, client: str | None = None
+    ) -> str | None:
         """Return the Python call or shell command that makes predictions with the model in a run folder.
 
-        `shown_folder` is the folder's path as the user should type it. Return None for a language model, and
-        for a run without `predictor.json`.
+        `shown_folder` is the folder's path as the user should type it. Return None for a model that only
+        continues texts, and for a run without `predictor.json`.
         """
         if not (folder / PREDICTOR).exists():
             return None
         description = description_in(folder)
-        if description.get("schema", {}).get("task") == "text":
+        schema = description.get("schema", {})
+        if schema.get("task") == "text" and not schema.get("conversations"):
             return None
         model = needs_model(description)
         if in_python:
-            return f"later, federated.load({shown_folder!r}{', model' if model else ''}).predict(samples)"
+            arguments = repr(shown_folder) + (", model" if model else "")
+            if client:
+                arguments += f", client={client!r}"
+            return f"later, federated.load({arguments}).predict(samples)"
         words = ["roleml", "predict", shown_folder, "NEW_DATA"]
+        if client:
+            words += ["--client", client]
         if model:
             words += ["--model", model]
         line = shlex.join(words)

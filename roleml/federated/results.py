@@ -9,12 +9,14 @@ from typing import Any
 
 from roleml.experiments.notebook import run_as_html
 from roleml.experiments.outcome import Outcome
+from roleml.federated.loading import load
 from roleml.federated.overview import Overview, rounds_in, rounds_of
 from roleml.library.caveats import Caveat
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.rounds.metrics import CLIENTS
 from roleml.runs.reading.reader import Run
 from roleml.shared.intervals import ENDS
+from roleml.shared.named import with_objects
 
 #: the options of a training with which a later test builds and scores the same model
 _MODEL_OPTIONS = ("model", "model_args", "loss", "evaluate", "transforms")
@@ -67,6 +69,18 @@ class Trained(Predictor):
         trained._summary = summary
         trained._model_options = _model_options_in(options)
         return trained
+
+    def for_client(self, client: str) -> Predictor:
+        """Return the own model of a client, such as "north" or "client1": see `client` in `federated.load`.
+
+        Raises:
+            ValueError: the run has no model of this client. A real site keeps its personal model.
+        """
+        options = with_objects(self._model_options)
+        code = {name: options[name] for name in ("model", "model_args", "transforms") if name in options}
+        predictor = load(self.folder, client=client, **code)
+        predictor.preparation = self.preparation  # with the user's reader
+        return predictor
 
     def __fspath__(self) -> str:
         """Return the path of the run folder, so that this object can be used as a path."""

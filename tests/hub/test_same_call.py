@@ -41,6 +41,7 @@ from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
 from tests.federated import tutorial_tasks
+from tests.federated.chat_models import instructions, write_language_model
 from tests.hub.world import World, world_on
 from tests.programs import ROOT
 
@@ -66,9 +67,16 @@ def world(broker_node: Broker, tmp_path_factory: pytest.TempPathFactory) -> Iter
             (folder / f"{name}.task").touch()
             (folder / f"{name}.csv").write_text("age\n" + "".join(f"{age}\n" for age in range(20)))
             write_visits(folder / "visits" / f"{name}.csv", seed=SITES.index(name))
+            (folder / "answers").mkdir(exist_ok=True)
+            (folder / "answers" / f"{name}.json").write_text(json.dumps(instructions(SITES.index(name))))
             world.configure(
                 name,
-                data={"scans": f"{name}.task", "visits": f"visits/{name}.csv", "*": f"{name}.csv"},
+                data={
+                    "answers": f"answers/{name}.json",
+                    "scans": f"{name}.task",
+                    "visits": f"visits/{name}.csv",
+                    "*": f"{name}.csv",
+                },
                 loader_workers=1 + SITES.index(name),
             )
         world.start_all("hub", *SITES)
@@ -357,3 +365,40 @@ def test_a_training_has_the_same_summary_on_sites(
         {name: score.value for name, score in each.scores.headline.main.items()} for each in (first, second)
     ]
     assert values[0] == pytest.approx(values[1], rel=1e-5)
+
+
+def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -> None:
+    paths = [world.folder / "answers" / f"{site}.json" for site in SITES]
+    options = {**OPTIONS, "text": ["instruction", "input"], "target": "output", "lr": 0.01, "test": 0}
+    options["model"] = write_language_model(Path("chat").absolute())
+    simulated = federated.train(data=paths, **options)
+    real = federated.train(
+        data=paths[0], **options, **at_hub(world) | {"fleet": {"at_least": 3, "data": "answers"}}
+    )
+    assert_same_weights(simulated, real)
+    assert real.predict(["w1 w2"]) == simulated.predict(["w1 w2"])
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "updates"),
+    [({"type": "fedbn", "options": {"local": ["1"]}}, "secure-sum"), ("ditto", None)],
+)
+def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: Any, updates: Any) -> None:
+    model = torch.nn.Sequential(torch.nn.Linear(1, 4), torch.nn.Linear(4, 2))
+    paths = [world.folder / "visits" / f"{site}.csv" for site in SITES]
+    options = {
+        **OPTIONS,
+        "target": "ill",
+        "algorithm": algorithm,
+        "updates": updates,
+        "normalize": False,
+        "test": 0,
+    }
+    simulated = federated.train(model, dict(zip(SITES, paths, strict=True)), shuffle=False, **options)
+    real = federated.train(model, "visits", shuffle=False, **options, **at_hub(world))
+    with pytest.raises(ValueError, match="each site keeps its personal model"):
+        real.for_client("north")
+    for site, path in zip(SITES, paths, strict=True):
+        folder = re.findall("personal model is in (.+)", world.log(site))[-1]
+        expected = simulated.for_client(site).predict_proba(path)
+        np.testing.assert_allclose(federated.load(folder, model).predict_proba(path), expected, atol=1e-3)

@@ -49,7 +49,8 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
         if plan.options.model is not None:
             algorithm = make_algorithm(method.algorithm)
             Algorithm.entries.put(algorithm, Entries.of(model))
-            _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
+            if plan.decisions.seed is None:  # a resumed run's algorithm gets its rules from the checkpoint
+                _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
             if method.metric is not None and data is not None and data.size("validation"):
                 _require_metric(plan, method, (stand_in or model).test(list(data.first_batch("validation"))))
             if data is not None and data.source.datasets is not None and not plan.options.script:

@@ -40,12 +40,15 @@ from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.experiments.short_form.schedules import MOST_LISTED_ROUNDS, rate_schedules, schedule_config
 from roleml.experiments.short_form.testing import compile_test
 from roleml.experiments.short_form.trees_and_statistics import compile_tables, uses_columns
+from roleml.library.algorithms.registry import has_personal_models, make_algorithm
 from roleml.library.architectures import ClientNames, Setup
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.estimator_options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
+from roleml.library.prediction.client_weights import OWN_MODELS, PERSONAL_MODELS
+from roleml.library.rounds.personal_models import PersonalModels
 from roleml.library.rounds.schedules import is_on_demand, needs_function
 from roleml.library.rounds.solver import MOST_ROUNDS
 from roleml.library.rounds.stopping import require_known_direction
@@ -200,6 +203,9 @@ def _compile_training(plan: PlanOptions, decisions: Decisions) -> tuple[Config, 
         pooled_role=pooled_role,
     )
     layout = layout_of(architecture, setup)
+    is_personal = has_personal_models(make_algorithm(method.algorithm))
+    if is_personal and not data.on_sites and not Pipeline(steps).private:  # noise would not cover the file
+        layout = _with_file_of_personal_models(layout)
     description = Description(
         server_model,
         None if model is None else data.reading,
@@ -211,6 +217,18 @@ def _compile_training(plan: PlanOptions, decisions: Decisions) -> tuple[Config, 
     if options.baselines:
         layout = with_baselines(layout, setup, server_model.choice)
     return layout, description
+
+
+def _with_file_of_personal_models(layout: Config) -> Config:
+    """Return an architecture's actors and roles, with a coordinator that saves the personal models."""
+    path = ("roles", coordinating_actor(layout["roles"]), "coordinator", "impl")
+    elements = value_at(layout, *path)
+    element = {
+        "class": Setup.role(PersonalModels)["class"],
+        "serializer": WRITE_NPZ,
+        "serializer_destination": IN_RUN + (PERSONAL_MODELS if "models" in elements else OWN_MODELS),
+    }
+    return dict(replaced(layout, path, {**elements, "stored_personal_models": element}))
 
 
 def _trainer_role(plan: PlanOptions, decisions: Decisions, method: Method) -> Config:

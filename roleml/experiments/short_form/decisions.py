@@ -200,9 +200,13 @@ class Decisions:
         from roleml.library.data.compat import (
             decisions_of_held_out_files,
             decisions_of_loading,
+            decisions_of_plain_texts,
         )  # needs NumPy
 
         reading = _with_decisions(reading, decisions_of_loading({"seed": self.seed, **reading}, self.data))
+        reading = _with_decisions(
+            reading, decisions_of_plain_texts({"seed": self.seed, **reading}, self.data)
+        )
         return _with_decisions(
             reading, decisions_of_held_out_files({"seed": self.seed, **reading}, self.checksum)
         )

@@ -101,6 +101,8 @@ class Description:
     needs_stored_streams: bool = field(default=False, repr=False, compare=False)
     #: True if that sample is a dataset which draws random numbers, and has no workers
     draws_without_workers: bool = field(default=False, repr=False, compare=False)
+    #: the names of the model's parameters, if the check of a run for sites has built the model
+    parameter_names: Sequence[str] | None = field(default=None, repr=False, compare=False)
     #: the `RoundShape` of the architecture, if one has built the roles
     round_shape: str = field(default="", repr=False, compare=False)
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from roleml.experiments.short_form.data_facts import DataFacts
 from roleml.experiments.short_form.plan_options import PlanOptions
 from roleml.library.algorithms import ALGORITHMS, make_algorithm
+from roleml.library.algorithms.fedbn import FEDPER_ADVICE
 from roleml.library.architectures.base import Architecture
 from roleml.library.architectures.registry import ARCHITECTURES, OTHER_NAMES
 from roleml.library.architectures.server import aggregator_role
@@ -60,6 +61,8 @@ def method_of(plan: PlanOptions) -> Method:
         architecture = OTHER_NAMES.get(name, name)
         if architecture in ARCHITECTURES:
             hint = f"; write 'architecture: {architecture}' instead"
+        elif name == "fedper":
+            hint = f"; {FEDPER_ADVICE}"
         raise option_error("algorithm", f"is {name!r}, which is unknown{hint}")
     if name not in ALGORITHMS and not isinstance(as_definition(name), type):
         raise option_error(

@@ -97,6 +97,9 @@ class EarlierModel:
         guessed = _try_read(read, options)
         if guessed is not None and guessed.source.raw:
             return self._options_for_raw_batches(user_options, guessed.schema)
+        are_language_tasks = guessed is not None and guessed.schema.task == self.schema.task == "text"
+        if guessed and are_language_tasks and (guessed.schema.conversations or self.schema.conversations):
+            return options  # a language model's weights do not depend on the columns
 
         # 4. Keep the model's task, unless the user names another one, or the target does not allow it.
         if options.get("task", self.schema.task) != self.schema.task:

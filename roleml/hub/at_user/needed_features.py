@@ -44,6 +44,10 @@ def needed_features(
         "validate_every": any("validate_every" in options_of(role) for role in roles),
         "scores of images": _sums_scores_of_images(roles),
         "by_age": any(class_of(role) == PEER and options_of(role).get("by_age") for role in roles),
+        "local layers": any(
+            _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles
+        ),
+        "answers and messages": any(value_at(each, "schema", "conversations") for each in readings_in(roles)),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},
@@ -56,6 +60,16 @@ def needed_features(
             if any(options_of(role).get(name) for role in roles):
                 features.append(name)
     return list(dict.fromkeys(features))
+
+
+def _keeps_whole_layers(algorithm: Any, sampled: Description | None) -> bool:
+    """Return True if an algorithm's option `local` names a layer that earlier releases would send."""
+    local = value_at(algorithm, "options", "local")
+    if not isinstance(local, str | list | tuple):
+        return False
+    from roleml.library.algorithms.fedbn import FedBN  # needs NumPy
+
+    return FedBN(local).names_whole_layers(None if sampled is None else sampled.parameter_names)
 
 
 def _sums_scores_of_images(roles: list[Any]) -> bool:

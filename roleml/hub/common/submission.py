@@ -69,6 +69,8 @@ FEATURES = (
     "validate_every",
     "scores of images",
     "by_age",
+    "local layers",
+    "answers and messages",
     "per_round",
     "enough",
     "at_least",

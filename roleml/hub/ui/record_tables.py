@@ -9,6 +9,7 @@ from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
 from roleml.hub.execution.own_scores import scores_file
+from roleml.hub.execution.personal_model import personal_model_folder
 from roleml.hub.site_rules.proposal import is_class
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
@@ -55,6 +56,8 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         lines.append(("tracebacks", str(record.error_log_of(run))))
     if run.began and scores_file(record.folder, run.number).exists():
         lines.append(("own scores", str(scores_file(record.folder, run.number))))
+    if run.began and personal_model_folder(record.folder, run.number).exists():
+        lines.append(("own model", str(personal_model_folder(record.folder, run.number))))
     return [(label, text) for label, text in lines if text]
 
 

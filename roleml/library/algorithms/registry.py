@@ -11,7 +11,7 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.library.algorithms.base import Algorithm
 from roleml.library.algorithms.ditto import Ditto
-from roleml.library.algorithms.fedbn import FedBN
+from roleml.library.algorithms.fedbn import FEDPER_ADVICE, FedBN
 from roleml.library.algorithms.fednova import FedNova
 from roleml.library.algorithms.fedprox import FedProx
 from roleml.library.algorithms.scaffold import Scaffold
@@ -49,12 +49,19 @@ def make_algorithm(spec: Any = None) -> Algorithm:
         TypeError, ValueError, ModuleNotFoundError, AttributeError: the algorithm does not exist, or does not
             accept these options.
     """
+    if (spec.get("type") if isinstance(spec, Mapping) else spec) == "fedper":
+        raise ValueError(f"the algorithm 'fedper' is unknown; {FEDPER_ADVICE}")
     algorithm: Algorithm = load(spec or "fedavg", Algorithm, builtin_sources=ALGORITHMS)
     options = spec.get("options") if isinstance(spec, Mapping) else None
     algorithm.spec = {"type": name_of(type(algorithm)), "options": dict(options or {})}
     algorithm._initial_attributes = _attributes(algorithm)
     _warn_of_misspelt_methods(type(algorithm))
     return algorithm
+
+
+def has_personal_models(algorithm: Algorithm) -> bool:
+    """Return True if an algorithm gives each client a model of its own, or a part of one."""
+    return algorithm.partial is True or isinstance(algorithm, Ditto)
 
 
 def has_own_travelling(spec: Any) -> bool:
@@ -102,7 +109,7 @@ def _attributes(algorithm: Algorithm) -> dict[str, tuple[Any, int | None]]:
     return {
         name: (value, len(value) if isinstance(value, Mapping | list | set | deque) else None)
         for name, value in vars(algorithm).items()
-        if name not in ("spec", "_initial_attributes")
+        if name not in ("spec", "_initial_attributes", "local_covers_layers")
         and value is not Algorithm.entries.of(algorithm)
         and not (name.endswith("clients") and value is Algorithm.clients.of(algorithm))
     }

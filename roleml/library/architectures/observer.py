@@ -29,6 +29,7 @@ from roleml.library.rounds.metrics import (
     summary,
     worst_clients,
 )
+from roleml.library.rounds.personal_models import OwnModels
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.stopping import Best, Progress
 
@@ -51,18 +52,6 @@ def _has_shapes(params: Any, shapes: Mapping[str, tuple[int, ...]]) -> bool:
 def _without_spread(metrics: Mapping[str, Any]) -> dict[str, Any]:
     """Return the means among some metrics, without details such as `accuracy.worst`."""
     return {name: value for name, value in metrics.items() if "." not in name}
-
-
-class OwnModels(dict[RoleInstanceID, Any]):
-    """The parameters of each client's model."""
-
-    def get_params(self) -> dict[str, Any]:
-        """Return all entries under names such as `client1/weight`, for a file."""
-        return {
-            f"{client.actor_name}/{name}": value
-            for client, params in sorted(self.items())
-            for name, value in (named(params) or {"params": params}).items()
-        }
 
 
 class Observer(Coordinator):

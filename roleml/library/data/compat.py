@@ -21,6 +21,7 @@ import math
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -145,6 +146,31 @@ def decisions_of_loading(reading: Mapping[str, Any], stored: Mapping[str, Any] |
     except ValueError:  # the caller reads the data again, and reports it
         return {}
     return {LOADS_AS_RELEASED: True} if LOADS_AS_RELEASED in data.decisions else {}
+
+
+def decisions_of_plain_texts(reading: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Return the `schema` of a run that began when answers were ignored and messages were plain texts.
+
+    Return `{}` for any other run. `stored` is as in `decisions_of_loading`.
+    """
+    if stored is not None and stored["schema"].get("conversations"):
+        return {}
+    try:
+        schema = read_configured(reading, stops_at_streams=True).schema
+    except (UnreadStreamsError, ValueError):  # the caller reads the data again
+        return {}
+    if not schema.conversations:
+        return {}
+    warn_once(
+        logger,
+        "this run continues as it began, so it learns no answers and applies no chat template; for that, "
+        "begin a new run",
+    )
+    if stored is not None:
+        return {"schema": stored["schema"]}
+    schema = replace(schema, conversations=False)
+    classes = read_configured({**reading, "schema": schema.to_dict()}).targets.classes
+    return {"schema": replace(schema, classes=classes).to_dict()}
 
 
 def released_test_checksum(data: Data) -> str:

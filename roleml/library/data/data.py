@@ -552,7 +552,8 @@ class Data:
             _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
             schema = replace(schema, target_mean=mean, target_std=std)
         if isinstance(source, TableSource):
-            return replace(schema, inputs=describe_input_columns(source, train, self.options))
+            inputs = describe_input_columns(source, train, self.options)
+            return replace(schema, inputs=inputs, conversations=source.has_conversations)
         if self.options.normalize and source.noun != "texts" and not source.raw:
             samples = map(BatchTransform(schema, "test", self.options), filter(len, self._in_blocks(train)))
             _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)

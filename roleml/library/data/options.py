@@ -141,9 +141,11 @@ class ReadOptions:
         ),
     ] = None
     text: Annotated[
-        str | None,
+        str | list[str] | None,
         Option(
-            "the column with texts, which the model gets as strings", group=HelpGroup.TABLES, in_tests="used"
+            "the column with texts or messages; for a prompt with answers, also a list of columns",
+            group=HelpGroup.TABLES,
+            in_tests="used",
         ),
     ] = None
     files: Annotated[

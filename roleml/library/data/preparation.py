@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.logs import warn_once
+from roleml.library.data.conversations import as_prompt_rows
 from roleml.library.data.loading import BatchTransform
 from roleml.library.data.options import DataOptions
 from roleml.library.data.reader_choice import open_source, read_for_prediction
@@ -110,6 +111,10 @@ class Preparation:
                         raise ValueError("the list has images and other samples; pass only one kind")
                     yield transform(pixels)
                 return
+        if self.schema.conversations:
+            if isinstance(samples, str) and _are_texts(samples):
+                samples = [samples]
+            samples = as_prompt_rows(samples, [column.name for column in self.schema.inputs])
         if not self.schema.shape and isinstance(samples, list) and all(type(each) is str for each in samples):
             yield from (np.array(each, object) for each in _slices(samples, size))
             return

@@ -16,6 +16,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
+from roleml.library.data.conversations import is_list_of_messages
 from roleml.library.data.data_modules import loaders_of
 from roleml.library.data.dataset_items import is_array
 from roleml.library.data.datasets import ScanRules
@@ -438,7 +439,7 @@ def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
             return _length(value[0]) == len(value[1])
         return _is_tuple_of_splits(value)
     if isinstance(value, Mapping):
-        return all(
+        return not any(map(is_list_of_messages, value.values())) and all(
             _is_data_source(entry, among_clients=True) or getattr(entry, "shape", ())
             for entry in value.values()
         )

@@ -108,7 +108,8 @@ def checksum(source: Source, rows: Array) -> str:
             repr([(source.files[at].name, os.path.getsize(source.files[at])) for at in chosen]).encode()
         )
     elif isinstance(source, TableSource):
-        for name in sorted(source.inputs, key=key_of)[:_CHECKSUM_SAMPLES]:
+        answers = source.target if source.labels is None else []
+        for name in sorted(source.inputs + answers, key=key_of)[:_CHECKSUM_SAMPLES]:
             values = source.table.values(name, chosen)
             if values.dtype == object:
                 digest.update(group_keys(values).tobytes())

@@ -61,6 +61,8 @@ class Schema:
     std: list[float] = field(default_factory=list)
     #: the number of entries of a target that is an image. It has no `target_mean` and `target_std`.
     target_pixels: int = 0
+    #: True if each sample is a `Conversation`: a list of messages, or a prompt with its answer
+    conversations: bool = False
 
     @property
     def outputs(self) -> int:
@@ -97,8 +99,9 @@ class Schema:
     def to_dict(self) -> dict[str, Any]:
         """Serialise the schema to JSON types, as the data option `schema` takes it."""
         content = {**asdict(self), "shape": list(self.shape)}
-        if not self.target_pixels:
-            del content["target_pixels"]
+        for name in ("target_pixels", "conversations"):  # earlier releases refuse these keys
+            if not content[name]:
+                del content[name]
         return content
 
     @staticmethod
@@ -136,7 +139,17 @@ class Schema:
         classes = _merge_names([each.classes for each in schemas])
         samples = int(np.sum(sizes))
         return Schema(
-            first.task, classes, shape, first.target, inputs, samples, *target, mean, std, first.target_pixels
+            first.task,
+            classes,
+            shape,
+            first.target,
+            inputs,
+            samples,
+            *target,
+            mean,
+            std,
+            first.target_pixels,
+            first.conversations,
         )
 
 

@@ -345,7 +345,8 @@ class Targets:
             if len(names) > max(20, len(labels) / 2) and not self.classes:
                 raise ValueError(
                     f"{self._where} has {len(names):,} values in {len(labels):,} {self._noun}, which "
-                    "are too many classes; choose another 'target', or set 'task'"
+                    "are too many classes; choose another 'target', or set 'task'. For the answers of a "
+                    "language model, name the column of the prompts as 'text', and write 'task: text'"
                 )
             return "classification"
         values = np.unique(labels).astype(float)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from roleml.library.frameworks.base import Framework
@@ -13,6 +14,9 @@ from roleml.library.models.frameworks import is_keras_model
 from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
+
+#: Before a run, at most so many conversations are tokenised, to count the answers that are cut off.
+_MOST_CHECKED_ROWS = 2000
 
 
 class Pretrained(Framework):
@@ -41,8 +45,26 @@ class Pretrained(Framework):
                 f"is {trial.options.model}, and a pretrained model needs images or texts; name their "
                 "column as 'files' or 'text'",
             )
+        schema = trial.schema
+        ignores_target = (
+            schema.task == "text" and (schema.target or schema.classes) and not schema.conversations
+        )
+        if ignores_target and trial.may_examine_model:  # a resumed run keeps its rule
+            raise option_error(
+                "task",
+                "is text, and the model would not learn the targets of these data; pass prompts and answers "
+                "as the columns 'text' and 'target' of a table. A 'schema' needs 'conversations: true'",
+            )
         trial.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
         return source | trial.task_arguments | trial.training_arguments | dict(trial.options.model_args or {})
+
+    def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:
+        data = trial.data
+        if data is None or not data.schema.conversations or data.schema.task != "text":
+            return
+        rows = data.indices("train")
+        checked = rows[:: math.ceil(len(rows) / _MOST_CHECKED_ROWS)]
+        yield from model.describe_answers(data.source.take(checked))
 
     def store(self, arguments: Arguments) -> dict[str, Any]:
         return super().store(arguments) | frozen_checksum(with_objects(arguments.get(self.model_key)))

@@ -45,6 +45,11 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
         from safetensors.torch import load_file
 
         saved = load_file(file)
+    set_saved_params(model, saved, str(file), complete=complete)
+
+
+def set_saved_params(model: Any, saved: dict[str, Any], origin: str, *, complete: bool = False) -> None:
+    """Give a model the arrays of a file, as `load_params` does. `origin` names them in errors."""
     if hasattr(model, "upgraded_params"):  # an earlier version of the model may have had other parameters
         saved = model.upgraded_params(saved)
     params = params_to_read(model)
@@ -55,13 +60,13 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
     if complete:
         for name in expected:
             if name not in saved and is_numeric(expected[name]):
-                raise ValueError(f"{file} is of another model: it has no {name!r}")
+                raise ValueError(f"{origin} is of another model: it has no {name!r}")
     expected = {**first_frozen_values(model), **expected}  # the run may have changed frozen weights
     if expected:
         for name, value in saved.items():
             if name not in expected or np.shape(expected[name]) != np.shape(value):
                 raise ValueError(
-                    f"{file} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
+                    f"{origin} is of another model: this one has no {name!r} of shape {tuple(value.shape)}"
                 )
             saved[name] = as_like(as_array(value), expected[name])
     if isinstance(params, Mapping):

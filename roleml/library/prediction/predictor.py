@@ -21,6 +21,7 @@ from roleml.library.data.strings import key_of, some
 from roleml.library.data.tables.formats import as_cell, grid_of
 from roleml.library.models.arrays import as_array, as_labels
 from roleml.library.models.turns import keep_on_device
+from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.sample_order import follows_order_of_samples
 from roleml.library.trees.forest import Forest
 from roleml.shared.suggestions import did_you_mean
@@ -68,6 +69,13 @@ class Predictor:
         return list(as_labels(schema.classes).tolist())
 
     @property
+    def gives_answers(self) -> bool:
+        """True for a language model that has learnt answers, and so predicts texts and has no scores."""
+        if self.preparation is None or not hasattr(self._model, "generate_answers"):
+            return False
+        return self.preparation.schema.task == "text" and self.preparation.schema.conversations
+
+    @property
     def _predicts_one_class(self) -> bool:
         return bool(getattr(self._model, "predicts_one_class", False))
 
@@ -75,7 +83,12 @@ class Predictor:
         """Return the classes, or the numbers, for new rows, image files, arrays or texts.
 
         If the outputs of a torch module are neither, return those of each sample, with lists for tensors.
+        A language model that has learnt answers returns its answer to each prompt, row or list of messages.
         """
+        if self.gives_answers:
+            preparation = self._preparation()
+            blocks = preparation.blocks(samples, preparation.options.batch_size)
+            return [answer for prompts in blocks for answer in self._model.generate_answers(prompts)]
         if not getattr(self._model, "has_scores", True):
             return [
                 each for x, size in self._batches(samples) for each in _rows(self._model.outputs(x), size)
@@ -98,6 +111,8 @@ class Predictor:
 
     def score_blocks(self, samples: Any) -> Iterator[Array]:
         """Yield the result of `scores` in blocks, so that the memory does not grow with the samples."""
+        if self.gives_answers:
+            raise TypeError("this run predicts texts, which have no scores; use 'predict'")
         if isinstance(self._model, Forest):
             if isinstance(samples, list) and samples and isinstance(samples[0], list):
                 samples = np.array(samples, object)
@@ -121,9 +136,12 @@ class Predictor:
         if self._partial:
             raise ValueError(
                 "the clients have kept a part of this model, so the server's copy of that part is untrained; "
-                "for a model that predicts, train with another algorithm, such as fedavg"
+                "name a simulated client, as in run.for_client(NAME), federated.load(..., client=NAME) or "
+                f"--client NAME. On real sites, {WHERE_SITES_KEEP_MODELS}"
             )
         preparation = self.preparation
+        if preparation is not None and self.gives_answers:
+            return preparation
         if preparation is None or preparation.schema.task == "text" or not hasattr(self._model, "scores"):
             raise TypeError("this run predicts neither classes nor numbers; use its 'model'")
         return preparation

@@ -23,7 +23,7 @@ from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice, framework_of
 from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.elements import build_model
-from roleml.library.models.files import load_params, model_file
+from roleml.library.models.files import load_params, model_file, set_saved_params
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.trees.forest import Forest
@@ -133,9 +133,12 @@ def predictor_of(
     model_args: Mapping[str, Any] | None = None,
     *,
     device: object = None,
+    client_weights: Mapping[str, Any] | None = None,
     **options: Any,
 ) -> Predictor:
     """Make the model of a `predictor_description`, with the weights in a folder.
+
+    `client_weights` replace some or all of these weights by those of one client.
 
     Raises:
         MissingCodeError: `model`, `model_args` or `transforms` have to be passed.
@@ -175,7 +178,10 @@ def predictor_of(
             "the layers, steps and arguments that it had in the training"
         )
     keeps_shares = bool(description.get("keeps_shares"))  # runs of earlier releases predict as they did
-    return Predictor(found, preparation, partial=bool(description.get("partial")), keeps_shares=keeps_shares)
+    if client_weights is not None:
+        set_saved_params(found, dict(client_weights), "the client's file")
+    is_partial = bool(description.get("partial")) and client_weights is None
+    return Predictor(found, preparation, partial=is_partial, keeps_shares=keeps_shares)
 
 
 def _needless_device_error() -> Exception:

@@ -18,8 +18,11 @@ from roleml.core.role.channels import Event, MemberChange, MemberHandler, Servic
 from roleml.core.role.elements import Element
 from roleml.core.role.metrics import Metrics
 from roleml.library.algorithms import saved_state
+from roleml.library.algorithms.fedbn import FedBN
+from roleml.library.algorithms.registry import has_personal_models
 from roleml.library.compat import validation_data
 from roleml.library.data.bases import IterableDataset
+from roleml.library.floors import floors
 from roleml.library.models.bases import TestableModel
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.parameters import params_to_read
@@ -30,6 +33,7 @@ from roleml.library.rounds.baselines import Baselines
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.metrics import CLIENTS, DETAILS, plain_name
 from roleml.library.rounds.participation import Participation, UnreachableQuorumError
+from roleml.library.rounds.personal_models import PersonalModels, store_personal_models
 from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
@@ -64,6 +68,8 @@ class BaseCoordinator(Role):
     model: Element[Any] = Element(TestableModel)
     dataset: Element[Any] = Element(IterableDataset, optional=True)
     dataset_validation: Element[Any] = Element(IterableDataset, optional=True)
+    #: if it is implemented, as in a simulation, it gets the personal models of FedBN or Ditto
+    stored_personal_models: Element[PersonalModels] = Element(PersonalModels, optional=True)
 
     round_completed = Event()
     fl_completed = Event()
@@ -132,7 +138,9 @@ class BaseCoordinator(Role):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the progress, the weights, and the states of the algorithm and of the steps for updates."""
+        covers_layers = isinstance(self.algorithm, FedBN) and self.algorithm.local_covers_layers
         return {
+            **({"local_covers_layers": True} if covers_layers else {}),
             "progress": self._progress and self._progress.to_state(),
             "finished": self.__finished,
             "arguments": self.__arguments,
@@ -147,6 +155,8 @@ class BaseCoordinator(Role):
         if "algorithm" in state_dict:  # format 1 has neither algorithms nor steps for updates
             self.algorithm.load_state_dict(state_dict["algorithm"])
             self.updates.load_state_dict(state_dict["updates"])
+        if isinstance(self.algorithm, FedBN):
+            self.algorithm.local_covers_layers = state_dict.get("local_covers_layers", False)
         self.__finished = state_dict.get("finished")
         self.__arguments = state_dict.get("arguments")
         self.__solver = Solver(**state_dict.get("solver", {}))
@@ -547,6 +557,26 @@ class BaseCoordinator(Role):
         if self.goal.metric is not None and not progress.is_unmeasured:
             params = self.model().get_params()
             self.goal.record(progress, measured, params, tests=self._round_tests.tests)
+            is_best = progress.best is not None and progress.best.round == progress.rounds_done - 1
+            if is_best and self.__reports_only_validation:
+                self.__store_personal_models()
+
+    @property
+    def __reports_only_validation(self) -> bool:
+        """True if the clients' scores in the result are those of the best round, and not of a final test."""
+        return self.__clients_choose_model and not BaseCoordinator.test_at_clients.of(self)
+
+    def __store_personal_models(self) -> None:
+        """Store the models that the clients have just tested, in a simulation or at a hub's sites."""
+        element = self.stored_personal_models
+        if has_personal_models(self.algorithm) and (element.implemented or floors().is_hub):
+            store_personal_models(
+                self._merging,
+                self.model().get_params(),
+                element() if element.implemented else None,
+                without=self._round_runner.calls.missing,
+                timeout_s=self._test_timeout_s(),
+            )
 
     def __end_run(self, progress: Progress, rounds: int, reason: str | None) -> dict[str, Any] | None:
         """Go back to the best model, if there is one, and test it. Return the metrics of its round."""
@@ -562,6 +592,8 @@ class BaseCoordinator(Role):
             self.logger.warning("%s had no value in any round, so the result is the last model", metric)
         with measuring():
             tested = self._test_chosen(progress)
+        if tested or progress.best is None or not self.__reports_only_validation:
+            self.__store_personal_models()
         if tested:
             if progress.best is None:
                 step = progress.rounds_done

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
 from typing import Any
@@ -17,7 +18,7 @@ from roleml.library.data.bases import IterableDataset
 from roleml.library.data.views import DatasetViewFactory
 from roleml.library.models.bases import Kind, TrainableModel
 from roleml.library.models.entries import Entries
-from roleml.library.trainers.local_testing import LocalTester
+from roleml.library.trainers.local_testing import LocalTester, is_simulated
 from roleml.library.trainers.local_training import ParamLoader
 from roleml.library.trainers.saved_state import params_to_save
 
@@ -31,6 +32,8 @@ class BaseModelMaintainer(Role):
     made_on_demand = True
     only_sets_params = True
     """True if `apply_update` does nothing else, so that a round may load the parameters without it."""
+    #: at a site, the function that stores the personal model, which is then never sent
+    on_personal_model: Callable[[Any], None] | None = None
 
     def __init__(self) -> None:
         super().__init__()
@@ -127,6 +130,23 @@ class BaseModelMaintainer(Role):
         if metrics is not None:
             self._report_test(metrics)
         return answer
+
+    @Task(expand=True, self_contained=True)
+    def store_personal_model(self, _: RoleInstanceID, update: Any) -> Any:
+        """Store the model that `evaluate` tests for this `update`. A site keeps it, and returns None.
+
+        Elsewhere, return the model's parameters for the caller to store, without those that `update` has set.
+        """
+        if self.on_personal_model is None and (self.private or not is_simulated(self)):
+            self.require_public()
+        with self.lock, self.__tester.loaded(update, self._personal_state()):
+            if self.on_personal_model is not None:
+                self.on_personal_model(self.model())
+                return None
+            params = self.model().get_params()
+            if self._personal_state() is None and isinstance(params, Mapping):
+                params = {name: value for name, value in params.items() if name not in update} or params
+            return copy.deepcopy(params)
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         self.test_completed.emit(args=metrics)

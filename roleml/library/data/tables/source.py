@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,12 @@ from roleml.library.data.tables.renaming import rename, rename_hints
 from roleml.library.data.tables.site_identifiers import withheld_identifiers
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table, unify_column_names
+from roleml.library.data.tables.text_columns import (
+    are_answers,
+    conversations_in,
+    has_messages,
+    unused_text_notes,
+)
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
@@ -41,6 +47,8 @@ class TableSource(Source):
     inputs: list[str] = field(default_factory=list)
     #: the columns that name clients, groups and parts, and others that are only read to find the parts
     structure: list[str] = field(default_factory=list)
+    #: True if `take` returns a `Conversation` for each row. Answers are a part of it, and not `labels`.
+    has_conversations: bool = False
 
     @property
     def styles(self) -> dict[str, Style]:
@@ -106,6 +114,10 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         if set(columns) & set(target):
             raise option_error(option, "names the target; choose another column")
     text = resolve_columns("text", options.text)
+    is_language_task = (schema.get("task") or options.task) == "text"
+    answers = target if is_language_task and (not schema or schema.get("conversations")) else []
+    if len(answers) > 1 or set(answers) & set(text):
+        raise option_error("target", "needs one column with the answers, which is not a part of 'text'")
     files = resolve_columns("files", options.files)
     chosen_inputs = (
         resolve_columns("schema", list(schema_kinds))
@@ -122,7 +134,7 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             raise option_error("types", f"has {kind!r} for {name!r}; write number, date, category or a list")
         kinds[resolve_columns("types", name)[0]] = kind if isinstance(kind, str) else "category"
     kinds |= {name: kind for name, kind in schema_kinds.items() if kind != "vector"}
-    kinds |= dict.fromkeys(text + files, "text")
+    kinds |= dict.fromkeys(text + files + answers, "text")
     if names == ["text"]:
         kinds["text"] = "text"
     kinds |= dict.fromkeys(by, "category")
@@ -170,6 +182,10 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     ]
     if not files and not chosen_inputs:
         files = [name for name in candidates if _lists_image_files(table, name)][:1]
+    if not (files or chosen_inputs or schema):
+        text_column = _guess_text_column(table, _without(candidates, target), target, is_language_task)
+        if text_column is not None:
+            return read_tables(pieces, replace(options, text=text_column))
     if not target and options.target is None and "text" not in (options.task, schema.get("task")):
         target = _guess_target(source, _without(candidates, chosen_inputs + files + time), bool(text))
     months = [name for name in target if table.columns[name].has_months and name not in kinds]
@@ -187,15 +203,64 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
     source.inputs = _without(chosen_inputs, target) or _guess_inputs(source, candidates)
     source.notes[:0] = rename_hints(table, [*target, *source.inputs])
     texts = [name for name in source.inputs if table.columns[name].kind == "text"]
-    if texts:
-        if len(source.inputs) > 1:
-            raise ValueError(
-                f"the column {texts[0]!r} of {grids[0].name} has texts, which cannot be one of several "
-                f"inputs; write 'text: {texts[0]}' or 'types: {{{texts[0]}: category}}'"
-            )
-        source.noun = "texts"
-        source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
+    if not texts:
+        return source
+    may_be_answers = texts == source.inputs and not (schema or options.task or options.classes)
+    if may_be_answers and options.target and are_answers(table, target):
+        return read_tables(pieces, replace(options, task="text"))
+    if schema:
+        source.has_conversations = bool(schema.get("conversations"))
+    else:
+        source.has_conversations = bool(answers) or has_messages(table, texts[0])
+    _use_texts(source, texts, answers)
+    if source.labels is None and not schema:
+        used = [*source.inputs, *target, *source.structure, *to_ignore]
+        source.notes += unused_text_notes(grids, used)
     return source
+
+
+def _guess_text_column(
+    table: Table, names: list[str], target: list[str], is_language_task: bool
+) -> str | None:
+    """Return the only column of messages in a table without labels, or the column of prompts for answers.
+
+    Raises:
+        ValueError: the target has answers, and it is not clear which columns are their prompts.
+    """
+    if target and is_language_task:
+        prompts = [name for name in names if table.columns[name].kind in ("text", "category")]
+        prompts = [name for name in prompts if not _is_identifier(table, name)]
+        if len(prompts) != 1:
+            raise option_error(
+                "text", f"is missing; name the column of the prompts, or a list of them, from {some(names)}"
+            )
+        return prompts[0]
+    if target or any(key_of(name) in (*TARGETS, "text") for name in names):
+        return None
+    with_messages = [name for name in names if has_messages(table, name)]
+    return with_messages[0] if len(with_messages) == 1 else None
+
+
+def _use_texts(source: TableSource, texts: list[str], answers: list[str]) -> None:
+    """Make the samples of `source` the texts of a column, or conversations with the column of `answers`."""
+    table = source.table
+    if len(source.inputs) > 1 and not (source.has_conversations and texts == source.inputs):
+        raise ValueError(
+            f"the column {texts[0]!r} of {table.grids[0].name} has texts, which cannot be one of several "
+            f"inputs; write 'text: {texts[0]}' or 'types: {{{texts[0]}: category}}'. For a language model's "
+            "answers, also name their column as 'target', and write 'task: text'"
+        )
+    source.noun = "texts"
+    if source.has_conversations:
+        source.take = partial(conversations_in, table, texts, answers)
+    else:
+        source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
+    if answers and source.labels is not None:
+        is_empty = ~source.labels.astype(bool)
+        source.labels = None
+        if is_empty.any():
+            source.parts[is_empty] = LEFT_OUT
+            source.warnings.append(f"{is_empty.sum():,} rows are left out, as they have no {answers[0]!r}")
 
 
 def _without(names: Sequence[str], others: Sequence[str]) -> list[str]:

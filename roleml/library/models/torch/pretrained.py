@@ -6,6 +6,7 @@ Hu et al., "LoRA: Low-Rank Adaptation of Large Language Models", ICLR 2022 (arXi
 from __future__ import annotations
 
 import copy
+import logging
 import math
 import os
 import threading
@@ -22,9 +23,13 @@ import transformers
 from torch import nn
 from torch.optim import Optimizer
 
+from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
+from roleml.library.data.conversations import Conversation
+from roleml.library.floors import floors, warn_owner
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
+from roleml.library.models.torch.answer_tokens import AnswerTokenizer, padded
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import MeanLoss
 from roleml.library.models.torch.copies import copy_module
@@ -35,6 +40,8 @@ from roleml.library.models.torch.training_steps import TrainingSteps
 from roleml.library.models.torch.wrapped import implied_lr, make_optimizer
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
+
+logger = logging.getLogger("roleml.data")
 
 LOSSES: dict[str, type[nn.Module]] = {"regression": nn.MSELoss, "multilabel": nn.BCEWithLogitsLoss}
 #: Otherwise transformers offers to run the code in a model's folder, which a stranger's run may have named.
@@ -66,7 +73,10 @@ _loading = threading.Lock()
 
 
 class PretrainedModel(SimpleTorchModel):
-    """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`."""
+    """A model that classifies or continues texts, or classifies images. Batches are `(samples, labels)`.
+
+    If the samples of a language model are conversations, its loss covers only their answers.
+    """
 
     applies_lr = trains_as_usual = True
     one_hot_axis = None
@@ -99,7 +109,7 @@ class PretrainedModel(SimpleTorchModel):
             outputs: the number of classes, or of numbers to predict.
             rank: the rank of the adapters, unless `module` has its own.
             layers: the names of the layers that get adapters, or `all-linear`. By default, peft chooses.
-            max_tokens: longer texts are cut off.
+            max_tokens: longer texts are cut off. It is also the longest answer that is generated.
             dtype: the type of the frozen weights, such as `bfloat16`.
             optimizer: see `make_optimizer`.
             images: the samples are images `(channels, height, width)` from 0 to 1.
@@ -228,6 +238,54 @@ class PretrainedModel(SimpleTorchModel):
             return outputs.sigmoid().numpy()
         return outputs.softmax(dim=1).numpy()
 
+    def generate_answers(self, prompts: Sequence[Conversation]) -> list[str]:
+        """Return the answer to each prompt, by greedy decoding."""
+        if not len(prompts):
+            return []
+        tokenizer = self._base.tokenizer
+        module: Any = self.module.eval()
+        rows = list(map(self._answers.prompt_ids, prompts))
+        width = max(map(len, rows))
+        positions = getattr(module.config, "max_position_embeddings", None) or math.inf
+        if width >= positions:
+            raise ValueError(f"a prompt has {width:,} tokens, and the model takes {positions:,}; shorten it")
+        if width + self._max_tokens > positions and len(rows) > 1:  # padding would shorten other answers
+            return [answer for prompt in prompts for answer in self.generate_answers([prompt])]
+        end_ids = self._answers.end_ids()
+        with _silence_transformers():
+            generated = module.generate(
+                input_ids=padded(rows, tokenizer.pad_token_id, left=True).to(self.device),
+                attention_mask=padded([[1] * len(row) for row in rows], 0, left=True).to(self.device),
+                max_new_tokens=min(self._max_tokens, positions - width),
+                do_sample=False,
+                eos_token_id=end_ids or None,
+                pad_token_id=tokenizer.pad_token_id,
+            )
+        return [self._answers.decode(row[width:], end_ids) for row in generated.tolist()]
+
+    def describe_answers(self, conversations: Sequence[Conversation]) -> Iterator[str]:
+        """Yield notes on how these conversations are learnt. Raise ValueError if no answer would be."""
+        encoded = list(map(self._answers.encode, conversations))
+        limit = self._max_tokens
+        if not any(any(each.is_answer) for each in encoded):
+            raise ValueError("no message has the role 'assistant', so there are no answers to learn")
+        advice = f"write 'model_args: {{max_tokens: {max(len(each.ids) for each in encoded)}}}'"
+        if not any(any(each.is_answer[:limit]) for each in encoded):
+            raise ValueError(f"the limit of {limit} tokens cuts off all answers; {advice}")
+        if self._base.tokenizer.chat_template:
+            yield "the loss covers only the answers, within the model's chat template"
+        else:
+            yield "the loss covers only the answers, which follow their prompts on a new line"
+        cut = sum(any(each.is_answer[limit:]) for each in encoded)
+        if cut:
+            share = f"{cut:,} of {len(encoded):,} checked rows"
+            yield f"the limit of {limit} tokens has cut off answers in {share}; to keep them, {advice}"
+
+    @property
+    def _answers(self) -> AnswerTokenizer:
+        assert self._base.tokens is not None
+        return self._base.tokens.answers
+
     def unwrapped(self) -> nn.Module:
         """Return a copy of the trained peft model in evaluation mode, for use without RoleML.
 
@@ -272,6 +330,26 @@ class PretrainedModel(SimpleTorchModel):
             return {"pixel_values": self._pixels(samples)}
         return self._base.tokens.of(samples, self._max_tokens).to(self.device)
 
+    def _language_inputs(self, samples: Any) -> tuple[Any, torch.Tensor]:
+        """Return a language model's keyword arguments, and a mask of the tokens that its loss covers."""
+        if not isinstance(samples[0], Conversation):
+            tokens = self._inputs(samples)
+            return tokens, tokens["attention_mask"].bool()
+        limit = self._max_tokens
+        encoded = list(map(self._answers.encode, samples))
+        cut = sum(any(each.is_answer[limit:]) for each in encoded)
+        warning = "the length limit has cut off answers; raise 'max_tokens' in 'model_args'"
+        if cut >= floors().min_count:
+            warn_once(logger, warning)
+        elif cut:
+            warn_owner(warning)
+        rows = [each.ids[:limit] for each in encoded]
+        tokens = {
+            "input_ids": padded(rows, self._base.tokenizer.pad_token_id).to(self.device),
+            "attention_mask": padded([[1] * len(row) for row in rows], 0).to(self.device),
+        }
+        return tokens, padded([each.is_answer[:limit] for each in encoded], False).to(self.device)
+
     def _pixels(self, images: Any) -> torch.Tensor:
         """Resize and normalise a batch of images with values from 0 to 1, as the pretrained model expects."""
         processor = self._base.tokenizer
@@ -301,14 +379,14 @@ class PretrainedModel(SimpleTorchModel):
         """Yield the outputs and labels of each batch. The labels of a language model are the next tokens."""
         for samples, y in data:
             check_cancelled()
-            tokens = self._inputs(samples)
-            outputs = self.module(**tokens).logits.float()
-            labels = input_to_device(torch.as_tensor(y), self.device)
             if self._task == "text":
-                is_token = tokens["attention_mask"][:, 1:].bool()
-                outputs = outputs[:, :-1][is_token]
-                labels = tokens["input_ids"][:, 1:][is_token]
-            elif self._task in LOSSES:
+                tokens, is_learnt = self._language_inputs(samples)
+                outputs = self.module(**tokens).logits.float()[:, :-1][is_learnt[:, 1:]]
+                labels = tokens["input_ids"][:, 1:][is_learnt[:, 1:]]
+            else:
+                outputs = self.module(**self._inputs(samples)).logits.float()
+                labels = input_to_device(torch.as_tensor(y), self.device)
+            if self._task in LOSSES:
                 labels = labels.float().reshape(outputs.shape)
             if len(labels):
                 yield outputs, labels
@@ -353,7 +431,8 @@ def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int,
         raise ValueError(f"cannot load {name!r} from a folder or from Hugging Face: {error}") from error
     if task == "text" and type(module.config) in transformers.MODEL_FOR_MASKED_LM_MAPPING:
         raise ValueError(
-            f"{name} cannot continue texts; use a language model, or name the labels as 'target'"
+            f"{name} cannot continue texts; use a language model, or name the labels as 'target', with "
+            "'task: classification'"
         )
     if tokenizer.pad_token is None:
         tokenizer.pad_token = tokenizer.eos_token

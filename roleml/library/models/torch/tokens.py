@@ -6,6 +6,9 @@ import threading
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from roleml.library.data.conversations import Conversation
+from roleml.library.models.torch.answer_tokens import AnswerTokenizer
+
 #: stands for the content of a message in a chat template
 _CONTENT = "RoleMLContent"
 
@@ -22,6 +25,7 @@ class Tokens:
         self._tokenizer = tokenizer
         self._ends = ends
         self._lock = threading.Lock()
+        self.answers = AnswerTokenizer(tokenizer, self._lock)
         frames = list(_chat_affixes(tokenizer))
         self._first_words = tuple({"".join(before.split()[:1]) for before, _ in frames})
         #: the last word of each kind of chat, and the white space after it
@@ -29,6 +33,9 @@ class Tokens:
 
     def of(self, texts: Iterable[str], max_tokens: int) -> Any:
         """Tokenise a batch of texts into padded tensors, such as `input_ids`. Cut each at `max_tokens`."""
+        texts = [
+            self.answers.render(each.messages) if isinstance(each, Conversation) else each for each in texts
+        ]
         with self._lock:
             encoded = [self._encode(str(text), max_tokens) for text in texts]
             return self._tokenizer.pad(encoded, return_tensors="pt")

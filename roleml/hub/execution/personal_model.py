@@ -1,0 +1,45 @@
+"""A site's personal model, which stays in the site's folder, where its owner can predict with it."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from roleml.library.models.elements import is_instance_by_name
+from roleml.runs.folder import PREDICTOR
+from roleml.runs.json_values import plain
+from roleml.shared.replacing import replace_text, replacing
+
+
+def personal_model_folder(site_folder: Path, number: int) -> Path:
+    """Return the folder of a site's personal model from the run with this number."""
+    return site_folder / "models" / f"run-{number}"
+
+
+def keep_personal_model(roles: Iterable[Any], folder: Path, config: Mapping[str, Any], short: Any) -> None:
+    """Let the trainers among a site's roles write their personal model into a folder, and never send it.
+
+    `config` is the run's complete configuration, and `short` its short form, if it has one.
+    """
+    for role in roles:
+        if is_instance_by_name(role, "roleml.library.trainers.base", "BaseModelMaintainer"):  # needs NumPy
+            role.on_personal_model = partial(_write_model, folder, config, short)
+
+
+def _write_model(folder: Path, config: Mapping[str, Any], short: Any, model: Any) -> None:
+    """Write the files that `federated.load` needs, and name their folder in the site's own log."""
+    from roleml.experiments.short_form.compat import described  # needs NumPy
+    from roleml.library.recorder.model_file import write_npz
+
+    folder.mkdir(parents=True, exist_ok=True)
+    with replacing(folder / "model.npz") as draft, draft.open("wb") as file:
+        write_npz(model, file)
+    description = described(config, read=False)
+    if description is not None:
+        description |= {"partial": False, "short_form": plain(short)}
+        replace_text(folder / PREDICTOR, json.dumps(description, indent=1, default=plain) + "\n")
+    sys.stderr.write(f"this site's personal model is in {folder}\n")  # a logger would send the line

@@ -1,0 +1,55 @@
+"""The weights of single clients in the folder of a simulation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from roleml.library.data.folder_layout import in_natural_order
+from roleml.library.data.strings import some
+from roleml.shared.suggestions import did_you_mean
+
+OWN_MODELS = "own-models.npz"
+#: the file of personal models if `OWN_MODELS` is taken, as by the peers of `gossip` with Ditto
+PERSONAL_MODELS = "personal-models.npz"
+WHERE_SITES_KEEP_MODELS = "each site keeps its personal model in its own folder, under models/"
+
+
+def clients_file(folder: Path) -> Path | None:
+    """Return the file with the clients' own weights, or None if the run has none."""
+    return next((folder / name for name in (PERSONAL_MODELS, OWN_MODELS) if (folder / name).exists()), None)
+
+
+def stored_clients(folder: Path, names: Mapping[str, str]) -> dict[str, str]:
+    """Return the actor of each client whose weights a run has, by the client's name.
+
+    `names` has the names that the data give the clients, by their actors.
+    """
+    file = clients_file(folder)
+    if file is None:
+        return {}
+    with np.load(file) as arrays:
+        actors = {key.partition("/")[0] for key in arrays.files}
+    return {names.get(actor, actor): actor for actor in in_natural_order(actors)}
+
+
+def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> dict[str, Any]:
+    """Return the stored weights of a client, given its name or its actor. Raise ValueError without any."""
+    file = clients_file(folder)
+    actors = stored_clients(folder, names)
+    if file is None or not actors:
+        raise ValueError(
+            f"the run in {folder} has no models of single clients. A complete simulation of fedbn, ditto, "
+            f"gossip or local has them; on real sites, {WHERE_SITES_KEEP_MODELS}"
+        )
+    actor = actors.get(client, client)
+    if actor not in actors.values():
+        raise ValueError(
+            f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}"
+            f"{did_you_mean(client, actors)}"
+        )
+    with np.load(file) as arrays:
+        return {key.partition("/")[2]: arrays[key] for key in arrays.files if key.startswith(f"{actor}/")}

@@ -1,0 +1,96 @@
+"""The end of a run with personal models: each client stores its model, or a simulation collects them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from roleml.core.context import RoleInstanceID
+from roleml.core.logs import warn_once
+from roleml.core.role.exceptions import ChannelNotFoundError
+from roleml.core.role.types import Message
+from roleml.library.models.arrays import named
+from roleml.library.models.disk_copies import copy_to_disk
+from roleml.library.rounds.aggregation import Aggregation
+from roleml.shared.accounting.payloads import payload_bytes
+from roleml.shared.accounting.scopes import measuring
+from roleml.shared.deadline import Deadline
+from roleml.shared.units import size, some_of
+
+#: the limits for the personal models that a simulation stores
+MOST_CLIENTS = 10_000
+MOST_BYTES = 1_000_000_000
+
+
+class OwnModels(dict[RoleInstanceID, Any]):
+    """The parameters of each client's model."""
+
+    def get_params(self) -> dict[str, Any]:
+        """Return all entries under names such as `client1/weight`, for a file."""
+        return {
+            f"{client.actor_name}/{name}": value
+            for client, params in sorted(self.items())
+            for name, value in (named(params) or {"params": params}).items()
+        }
+
+
+class PersonalModels(OwnModels):
+    """The parameters in which each client's model differs from the server's. Checkpoints include them."""
+
+    def state_dict(self) -> dict[str, Any]:
+        return {"models": list(self.items())}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        self.clear()
+        self.update(state_dict["models"])
+
+
+@measuring()
+def store_personal_models(
+    aggregation: Aggregation,
+    params: Any,
+    collected: PersonalModels | None,
+    *,
+    without: Collection[RoleInstanceID],
+    timeout_s: float | None,
+) -> None:
+    """Store the model that each client would test, given the server's `params`. Warn of missing models.
+
+    Args:
+        collected: gets the models of simulated clients. It is None for sites, which keep their models.
+        without: the clients that are not asked, since they still train.
+    """
+    pool = aggregation.pool
+    logger = aggregation.role.logger
+    shared = aggregation.sent(params)
+    clients = sorted(pool.all(), key=lambda client: (len(client.actor_name), client))
+    if collected is not None:
+        collected.clear()
+        client_bytes = payload_bytes(params)
+        if aggregation.algorithm.partial is True:
+            client_bytes -= payload_bytes(shared)
+        most = min(MOST_CLIENTS, max(1, MOST_BYTES // max(1, client_bytes)))
+        if len(clients) > most:
+            warn_once(
+                logger,
+                f"the run keeps the personal models of only the first {most:,} of {len(clients):,} clients, "
+                f"since its limits are {MOST_CLIENTS:,} models and {size(MOST_BYTES)}",
+            )
+            del clients[most:]
+    reachable = set(pool.expected()).difference(without)
+    message = Message({}, {"update": shared})
+    reasons = dict.fromkeys(clients, "offline or late")
+    with pool.calls("store-personal-model") as calls:
+        calls.ask({client: message for client in clients if client in reachable})
+        for answer in calls.until(Deadline(timeout_s)):
+            if answer.error is None:
+                del reasons[answer.client]
+                if collected is not None and answer.value is not None:
+                    collected[answer.client] = copy_to_disk(answer.value)
+            elif isinstance(answer.error, ChannelNotFoundError):
+                reasons[answer.client] = "it needs a later RoleML"
+            elif not answer.lost:
+                reasons[answer.client] = str(answer.error)
+    if reasons:
+        missing = [f"{client.actor_name} ({reason})" for client, reason in reasons.items()]
+        warn_once(logger, f"no personal model is stored for {some_of(missing, 3)}")

@@ -1,0 +1,118 @@
+"""The layers that stay at the clients, and the personal models that a simulation stores."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.library.algorithms import FedBN
+from roleml.library.rounds import personal_models
+
+pytestmark = pytest.mark.extra
+
+X = np.random.default_rng(0).normal(size=(3, 100, 6)).astype("float32")
+CLIENTS = {
+    name: (X[at], (X[at, :, :3].argmax(1) + at) % 3) for at, name in enumerate(["east", "north", "west"])
+}
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def network():
+    return nn.Sequential(OrderedDict(body=nn.Linear(6, 8), norm=nn.BatchNorm1d(8), head=nn.Linear(8, 3)))
+
+
+def keeping(*local):
+    return {"type": "fedbn", "options": {"local": list(local)}}
+
+
+def train(algorithm, model=network, **options):
+    return federated.train(model, CLIENTS, algorithm=algorithm, **{"lr": 0.3, "rounds": 3, **options})
+
+
+def loss_of_own_models(run, part):
+    predictors = {name: run.for_client(name) for name in CLIENTS}
+    losses = []
+    for name, predictor in predictors.items():
+        x, y = run.data.arrays(part, name)
+        losses.extend(-np.log(predictor.predict_proba(x)[range(len(y)), y]))
+    return pytest.approx(np.mean(losses), rel=1e-4)
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "options"),
+    [
+        (keeping("head"), {}),
+        (keeping("head"), {"separate_actors": True, "updates": "secure-sum"}),
+        ("fedbn", {"per_round": 1, "rounds": 1}),
+        ("ditto", {"per_round": 1, "rounds": 2}),
+        ("ditto", {"architecture": "hierarchy"}),
+        ("ditto", {"architecture": "async"}),
+        ("ditto", {"architecture": "gossip"}),
+        ("fedavg", {"architecture": "local"}),
+    ],
+)
+def test_the_stored_models_have_the_reported_test_score(algorithm, options):
+    run = train(algorithm, network(), **options)
+    assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
+
+
+@pytest.mark.parametrize("algorithm", [keeping("head"), "ditto"])
+def test_without_a_test_they_are_those_of_the_chosen_round_also_after_a_resume(algorithm):
+    options = {"test": 0, "metric": "loss", "metric_mode": "max", "checkpoint": "saved", "resume": True}
+    for rounds in (2, 4, 4):
+        run = train(algorithm, rounds=rounds, **options)
+        assert run.result["round"] < 3
+        assert run.result["clients.val_loss"] == loss_of_own_models(run, "validation")
+
+
+def test_a_named_client_predicts_from_the_folder(capsys):
+    run = train(keeping("head"))
+    assert "client='east'" in str(run)
+    heads = [
+        federated.load(run, network, client=name).model.head.weight for name in ("north", "client2", "west")
+    ]
+    assert [torch.equal(heads[0], head) for head in heads] == [True, True, False]
+    with pytest.raises(ValueError, match="did you mean 'north'"):
+        run.for_client("nort")
+    np.savez("new.npz", x=X[0], y=CLIENTS["east"][1])
+    capsys.readouterr()
+    assert (
+        main(["predict", str(run.folder), "new.npz", "--client", "west", "--model", f"{__name__}.network"])
+        == 0
+    )
+    printed = [int(line[-1]) for line in capsys.readouterr().out.splitlines()[1:]]
+    assert printed == run.for_client("west").predict(X[0])
+
+
+def test_a_run_with_very_many_clients_says_which_models_it_keeps(monkeypatch):
+    monkeypatch.setattr(personal_models, "MOST_CLIENTS", 2)
+    run = train("ditto", rounds=1)
+    assert "only the first 2 of 3 clients" in " ".join(str(run).split())
+    with pytest.raises(ValueError, match="only those of east, north"):
+        run.for_client("west")
+
+
+def test_the_name_of_a_layer_covers_its_parameters_and_no_others():
+    names = ["head.weight", "head.0.bias", "head/kernel", "header.weight", "body.head.weight"]
+    assert list(FedBN(["head"]).travelling(dict.fromkeys(names))) == names[3:]
+    by_name, by_pattern = (train(keeping(name), rounds=1) for name in ("head", "head.*"))
+    assert by_name.metrics[-1]["total_bytes"] == by_pattern.metrics[-1]["total_bytes"]
+
+
+def test_a_name_without_a_match_is_never_passed_over(caplog):
+    with pytest.raises(Exception, match=r"'haed', which keeps nothing.*did you mean 'head'"):
+        train(keeping("haed"))
+    train(keeping("head", "tail"), rounds=1, quiet=True)
+    assert "'tail', which keeps nothing" in caplog.text
+    with pytest.raises(Exception, match=r"fedbn, options: \{local: \[head\]"):
+        train("FedPer")
