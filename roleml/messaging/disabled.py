@@ -6,12 +6,15 @@ from collections.abc import Iterable, Sequence
 
 from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope
+from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
 
 
 class DisabledTransport(Transport):
     """A transport that returns every message, with the reason ``DISABLED``. Its URL is ``disabled://``."""
+
+    _absence = Absence.DISABLED
 
     def __init__(self, name: str, url: str = "disabled://") -> None:
         super().__init__(name)
@@ -26,7 +29,7 @@ class DisabledTransport(Transport):
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         if self._receiver is not None:
             for envelope in envelopes:
-                self._receiver.returned(envelope, Absence.DISABLED)
+                self._receiver.returned(envelope, self._absence)
 
     def bind(self, endpoint: str, services: Iterable[str], tasks: Iterable[str]) -> None: ...
     def open(self, endpoint: str) -> None: ...
@@ -53,3 +56,19 @@ class DisabledTransport(Transport):
         return super().stats()
 
     def stop(self) -> None: ...
+
+
+class ForkedTransport(DisabledTransport):
+    """The replacement, in a forked child, for a transport that works only in the parent."""
+
+    _absence = Absence.FORKED
+
+    @property
+    def has_broker(self) -> bool:
+        return False
+
+    def bind(self, endpoint: str, services: Iterable[str], tasks: Iterable[str]) -> None:
+        self.open(endpoint)
+
+    def open(self, endpoint: str) -> None:
+        raise MsgConnectionError(f"cannot serve {self.name}/{endpoint}: {self._absence.value}")

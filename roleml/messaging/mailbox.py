@@ -18,6 +18,7 @@ from typing import Any
 from roleml.messaging.account import Account, received_bytes, sent_bytes
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind, with_remark
 from roleml.messaging.exceptions import (
     CodecError,
@@ -38,6 +39,7 @@ from roleml.shared.accounting.notes import OBSERVING, Note
 from roleml.shared.accounting.scopes import current_purpose, current_scope
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import ElasticPool, Instant, Job, OrderedExecutor, Started
+from roleml.shared.forks import REMEDY, renew_locks
 from roleml.shared.spool import spool_settings
 
 logger = logging.getLogger("roleml.messaging")
@@ -118,6 +120,17 @@ class Mailbox:
             )
         self.transport.stop()
         self.give_up(math.inf)
+
+    def reset_after_fork(self) -> None:
+        """Leave all work in progress to the parent, and also the transport, unless a copy of it works."""
+        if not self.transport.works_in_forks:
+            self.transport = ForkedTransport(self.name)
+            self.transport.start(self)
+            self._watched = WatchedActors(self.transport)
+        renew_locks(self, self.stats, self.account, self._watched)
+        self.executor.reset_after_fork()
+        self.server.reset_after_fork(self.transport)
+        self._requests.reset_after_fork(f"a forked process gets no answers to its parent's calls; {REMEDY}")
 
     def give_up(self, before_s: float) -> None:
         """Make the requests fail that were sent before this monotonic time, since this actor stops."""

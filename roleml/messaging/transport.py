@@ -17,6 +17,7 @@ from roleml.messaging.envelope import Address, Envelope
 from roleml.messaging.filters import Filters, Stamps
 from roleml.messaging.progress import TransferProgress
 from roleml.shared.deadline import StopDeadline
+from roleml.shared.forks import REMEDY
 from roleml.shared.suggestions import nearest
 
 #: The size of the random number of a stream: the events of one channel from the start of its role to its end.
@@ -43,6 +44,7 @@ class Absence(Enum):
     NOT_BOUND = "the actor is online, but does not serve this request"
     STOPPED = "this actor has left the broker"
     DISABLED = "network messaging is disabled on this actor"
+    FORKED = f"a forked process cannot use the connections of its parent's actor; {REMEDY}"
     REFUSED = (
         "the broker refuses the message: a queue is full or has failed, or an exchange or a permission is "
         "missing; the log and 'roleml doctor' tell which"
@@ -54,14 +56,18 @@ class Absence(Enum):
     EMPTY_BROKER = "the broker has lost its data, and with it the request or its reply"
 
 
-#: a released name of `TransferProgress`
-Arriving = TransferProgress
+class Arriving(NamedTuple):
+    """A payload that has arrived in part: its sender, the bytes received, and the total size, if known."""
+
+    source: str
+    nbytes: int
+    total: int | None
 
 
 class Stats(NamedTuple):
     """Counters of the messages that a transport received and sent for its actor."""
 
-    arriving: Sequence[TransferProgress] = ()
+    arriving: Sequence[Arriving] = ()
     """Payloads that have arrived in part."""
     rejected: Mapping[str, int] = {}
     """The number of rejected messages, by reason."""
@@ -71,6 +77,8 @@ class Stats(NamedTuple):
     """Large payloads that the broker has not confirmed in full."""
     published_bytes: int = 0
     """The size of all bodies and chunks that the actor's process has put on the line to its broker."""
+    downloads: Sequence[TransferProgress] = ()
+    """The payloads of `arriving` with their times and rates, if the transport measures these."""
 
 
 class RollCall(NamedTuple):
@@ -171,6 +179,8 @@ class Transport(ABC):
     reveals_times = True
     #: True if actors of other processes can use the same broker.
     connects_processes = True
+    #: False if it needs threads or sockets of its process. A forked child then never calls it.
+    works_in_forks = True
     #: The file with the certificate that the actor shows to its broker, if there is one.
     certificate_file: str | None = None
 

@@ -15,6 +15,7 @@ from types import FrameType
 from typing import Any
 
 from roleml.shared import forks
+from roleml.shared.waiting import is_clock_virtual
 
 #: The pause before a signal is repeated that arrived where an exception would be lost.
 SWALLOWED_PAUSE_S = 0.01
@@ -99,7 +100,19 @@ class StopSignals:
             return
         self.received = number
         if self._raises:
-            raise Interruption(number)
+            _raise_in_main_thread(Interruption(number))
+
+
+def _raise_in_main_thread(interruption: Interruption) -> None:
+    """Raise from a signal handler. Under gevent, that runs in whichever greenlet has the turn."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None or not monkey.is_module_patched("threading") or is_clock_virtual():
+        raise interruption
+    gevent = sys.modules["gevent"]
+    hub = gevent.get_hub()
+    if gevent.getcurrent() is hub.parent:
+        raise interruption
+    hub.loop.run_callback_threadsafe(hub.parent.throw, interruption)
 
 
 def _is_swallowing(frame: FrameType | None) -> bool:

@@ -27,15 +27,17 @@ from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.types import Message, TaskInvocation
 from roleml.core.status import Status, StatusControl, StatusError, StatusTransferCallbackError
 from roleml.messaging.codec import Body
+from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.exceptions import HandshakeError, MessagingError
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.server import Pace
 from roleml.messaging.stats import Sent
-from roleml.messaging.transport import Presence
+from roleml.messaging.transport import Absence, Presence
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
+from roleml.shared.forks import renew_locks, reset_in_forks
 from roleml.shared.suggestions import did_you_mean
 
 P = ParamSpec("P")
@@ -135,6 +137,7 @@ class BaseActor:
 
         if not context.is_activated:
             Context.set_active_context(context)
+        reset_in_forks(self, BaseActor._reset_after_fork)
         self._mailbox.start()
         try:
             self._parts.handshakes.handshake_all(handshakes)
@@ -380,6 +383,7 @@ class BaseActor:
             StatusTransferCallbackError: a role could not start. The roles before it are in service: call
                 :meth:`stop`.
         """
+        self._require_own_process("start")
         with self.management_lock:
             if self._running or self._stopping:
                 raise RuntimeError(
@@ -406,6 +410,7 @@ class BaseActor:
 
     def wait(self) -> None:
         """Wait until the actor is stopped."""
+        self._require_own_process("wait for")
         self._shutdown.ended.wait()
 
     def when_emitted(self, listener: Callable[[str, str, Message], object]) -> None:
@@ -441,6 +446,8 @@ class BaseActor:
         Raises:
             StatusError: the caller is a handler of this actor, which would have to wait for itself.
         """
+        if self._belongs_to_parent:  # as when a child leaves the parent's `with` block
+            return True
         if not self._stopping and self._executes_here():
             raise StatusError(
                 f"actor {self.profile.name} cannot be stopped by its own handler, as it would wait for "
@@ -491,6 +498,19 @@ class BaseActor:
         self._parts.checkpoints.close()
         self._mailbox.server.abandon()
         self.stop(0.0)
+
+    def _reset_after_fork(self) -> None:
+        renew_locks(self, self.ctx.contacts, self.ctx.relationships)
+        self._parts.reset_after_fork(is_copy=self._running)
+
+    @property
+    def _belongs_to_parent(self) -> bool:
+        """True in a forked child, if only the parent has the connections of this actor."""
+        return isinstance(self._mailbox.transport, ForkedTransport)
+
+    def _require_own_process(self, verb: str) -> None:
+        if self._belongs_to_parent:
+            raise RuntimeError(f"cannot {verb} actor {self.profile.name}: {Absence.FORKED.value}")
 
     def _executes_here(self) -> bool:
         controls = self.role_status_manager.ctrls.values()

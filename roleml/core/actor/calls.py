@@ -17,6 +17,7 @@ from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
 from roleml.core.actor.status import RoleStatusManager
+from roleml.core.actor.task_children import ended_children, is_caused_by_stop
 from roleml.core.context import Context, RoleInstanceID, as_instance
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MARK, HandlerProperties
@@ -39,6 +40,7 @@ from roleml.messaging.requests import Pending
 from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.messaging.transport import Absence
 from roleml.shared.executors import Instant, Started
+from roleml.shared.forks import REMEDY, warn_once_among_siblings
 from roleml.shared.suggestions import did_you_mean
 
 #: the request for the parameters of a channel
@@ -156,6 +158,8 @@ class Calls:
         self._process_mark = random.Random().randrange(RESTORED + 1, 2**31)  # a 32-bit header
         self._starting = True
         self._leaving = False
+        #: True in a forked child, if the parent has started this actor
+        self.is_copy = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
         mailbox.server.accept[Kind.TASK] = self._accept_task
 
@@ -408,6 +412,12 @@ class Calls:
             raise _not_a_message(e, target, channel) from None
         if name in self._kept_payloads or REFERENCE in message.payloads:
             message = self._with_kept_payload(served, source, channel, message)
+        if self.is_copy:
+            warn_once_among_siblings(
+                logger,
+                f"a forked process calls {name}.{channel}, and reaches only its own copy of that role. "
+                f"If the call changes the role or needs its latest state, {REMEDY}",
+            )
         ticket = self._admit(served.control)
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug(
@@ -466,7 +476,27 @@ class Calls:
         started: Started,
     ) -> Any:
         with ticket:
-            return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
+            is_kept = request.kind is Kind.TASK and self._mailbox.transport.keeps_tasks
+            children = ended_children() if is_kept else None
+            try:
+                return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
+            except (RoleInteractionError, KeyboardInterrupt) as error:
+                if is_kept:
+                    self._withhold_failure_of_stop(request, error, children)
+                raise
+
+    def _withhold_failure_of_stop(self, request: Request, error: BaseException, children: object) -> None:
+        """Leave a failed task to the next process, if the signal that stops this actor may have caused that.
+
+        `children` is the value of `ended_children` at the start of the task.
+        """
+        if not is_caused_by_stop(error, children, lambda: self._leaving):
+            return
+        if request.source[0] != self._ctx.profile.name:
+            raise NotTakenError(f"the stop has also ended its child processes ({error})") from error
+        # A local caller must get the error, so what it makes of that must not last.
+        self._mailbox.server.fall_silent()
+        self._checkpoints.close()
 
 
 def _is_self_contained(handler: MessageHandler) -> bool:

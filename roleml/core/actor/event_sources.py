@@ -225,7 +225,7 @@ class EventSources:
         while self._is_awaited(source, prompt.waited_s) and not transport.stop_deadline.exhausted:
             # A subscription may be behind a payload that began to arrive earlier.
             if silence.exhausted and not any(
-                each.idle_s < ROLL_CALL_S < each.for_s for each in transport.stats().arriving
+                each.idle_s < ROLL_CALL_S < each.for_s for each in transport.stats().downloads
             ):
                 logger.warning(
                     "an actor that follows %s has not subscribed within %.0f s, and may miss its first "

@@ -38,6 +38,7 @@ from roleml.messaging.server import Job, Request
 from roleml.messaging.signing import Seals
 from roleml.messaging.transport import open_transport
 from roleml.shared.executors import Started, shared_pool
+from roleml.shared.forks import renew_locks
 
 
 @dataclass(frozen=True)
@@ -62,6 +63,24 @@ class Parts:
     handshakes: Handshakes
     reports: Reports
     inquiry: Inquiry
+
+    def reset_after_fork(self, *, is_copy: bool) -> None:
+        """Make sure that nothing in a forked child waits for a thread of the parent.
+
+        Args:
+            is_copy: True if the parent has started the actor. Otherwise, the child may start it.
+        """
+        self.mailbox.reset_after_fork()
+        renew_locks(self.statuses, self.stats, self.members)
+        for control in self.statuses.ctrls.values():
+            control.reset_after_fork()
+        self.elements.reset_after_fork()
+        self.checkpoints.reset_after_fork(is_copy=is_copy)
+        self.starting.reset_after_fork()
+        self.calls.is_copy = is_copy
+        self.event_dispatch.reset_after_fork()
+        self.events.reset_after_fork()
+        self.event_sources.reset_after_fork(is_copy=is_copy)
 
 
 def make_mailbox(

@@ -123,7 +123,7 @@ class Reports:
             ],
             "sent": sent._asdict(),
             "links": dict(self.mailbox.stats.links),
-            "arriving": [each._asdict() for each in received.arriving],
+            "arriving": [each._asdict() for each in received.downloads or received.arriving],
             "rejected": dict(received.rejected),
             "redelivered": received.redelivered,
             "last_failure": describe_failure(self.stats, now),

@@ -98,6 +98,7 @@ class _RunTransport(Transport):
         self.reveals_times = at_hub
         self._receiver: Receiver
         self.keeps_tasks = inner.keeps_tasks
+        self.works_in_forks = inner.works_in_forks
         self.stop_deadline = inner.stop_deadline
 
     @property
@@ -175,6 +176,9 @@ class _RunTransport(Transport):
         return stats._replace(
             arriving=[
                 each._replace(source=names[each.source]) for each in stats.arriving if each.source in names
+            ],
+            downloads=[
+                each._replace(source=names[each.source]) for each in stats.downloads if each.source in names
             ],
             leaving=[each._replace(source=self.name) for each in stats.leaving],
         )

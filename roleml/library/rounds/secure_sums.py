@@ -247,7 +247,7 @@ class SecureSums:
     def _seconds_without_bytes(self, mailbox: Mailbox, answers: Answers, may_download: bool) -> float:
         """Return the time since a pending client's transfer has advanced, or infinity without transfers."""
         actors = {client.actor_name for client in answers.pending}
-        transfers = [each for each in mailbox.transport.stats().arriving if each.source in actors]
+        transfers = [each for each in mailbox.transport.stats().downloads if each.source in actors]
         if may_download:
             for report in self._role.base.reports_of(actors, _REPORT_S).values():
                 if report is None:  # the actor is connected, and the question is behind its download

@@ -8,6 +8,7 @@ user, an actor has its own connections.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 import uuid
 from collections.abc import Mapping
@@ -57,6 +58,7 @@ from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
 from roleml.messaging.transport import Absence, Presence, Receiver
 from roleml.shared.allocator import reuse_freed_memory
 from roleml.shared.deadline import StopDeadline
+from roleml.shared.forks import call_in_forks, renew_locks
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -376,6 +378,8 @@ _processes: dict[str, Process] = {}
 _lock = threading.Lock()
 #: held while an actor connects, for which leaving actors must not wait
 _joining = threading.Lock()
+call_in_forks(lambda: renew_locks(sys.modules[__name__]))
+call_in_forks(_processes.clear)
 
 
 def process_of(url: str) -> Process:

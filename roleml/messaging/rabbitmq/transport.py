@@ -26,7 +26,7 @@ from roleml.messaging.rabbitmq.roll_call import RollCalls
 from roleml.messaging.rabbitmq.topology import Endpoint
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.rabbitmq.validation import Validator
-from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
+from roleml.messaging.transport import Absence, Arriving, Presence, Receiver, RollCall, Stats, Transport
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
@@ -35,6 +35,7 @@ class RabbitTransport(Transport):
     """The connection of one actor to a RabbitMQ broker. `BrokerURL` describes the form of the URL."""
 
     keeps_tasks = True
+    works_in_forks = False
 
     def __init__(self, name: str, url: str) -> None:
         super().__init__(name)
@@ -212,11 +213,12 @@ class RabbitTransport(Transport):
             )
         if process.publisher.given_up:
             rejected["refused_by_broker"] = process.publisher.given_up
-        arriving = [*self._inbound.arriving(), *process.chunks.arriving()]
+        downloads = [*self._inbound.arriving(), *process.chunks.arriving()]
         return Stats(
-            arriving,
+            [Arriving(each.source, each.nbytes, each.total) for each in downloads],
             rejected,
             self._inbound.redelivered,
             self._outbound.leaving(),
             process.publisher.published_bytes,
+            downloads,
         )
