@@ -11,6 +11,8 @@ from torch import nn
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.federated.training import experiment_of
+from roleml.hub.at_user.packing import Draft
 from roleml.library.algorithms import FedBN
 from roleml.library.rounds import personal_models
 
@@ -116,3 +118,13 @@ def test_a_name_without_a_match_is_never_passed_over(caplog):
     assert "'tail', which keeps nothing" in caplog.text
     with pytest.raises(Exception, match=r"fedbn, options: \{local: \[head\]"):
         train("FedPer")
+
+
+@pytest.mark.parametrize(
+    ("name", "is_needed"), [("head", True), ("head.*", False), ("norm.running_var", False)]
+)
+def test_only_the_name_of_a_layer_needs_current_sites(tmp_path, name, is_needed):
+    np.savez("sample.npz", x=X[0], y=CLIENTS["east"][1])
+    experiment = experiment_of(model=f"{__name__}.network", data="sample.npz", algorithm=keeping(name))
+    study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
+    assert ("local layers" in study.needs) == is_needed

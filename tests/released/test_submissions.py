@@ -46,11 +46,6 @@ for file in sys.argv[1:]:
             as_class(role["class"])(**role.get("options", {}))
     print(refusal(site, Assignment(1, "alice", "token"), submission) or "accepted")
 """
-TWO_LAYERS = """
-def two_layers():
-    from torch import nn
-    return nn.Sequential(nn.Linear(1, 2), nn.Linear(2, 2))
-"""
 OWN_ARCHITECTURE = """
 from roleml.library.architectures import Architecture, ClientNames, Coordinator
 
@@ -83,7 +78,7 @@ ACCEPTED: list[dict[str, Any]] = [
     {"architecture": {"type": "gossip", "options": {"mode": "push"}}},
     {"architecture": "async", "per_round": 2},
     {"architecture": "local"},
-    {"model": "released_readers.two_layers", "algorithm": keeping("1.*", "0.bias")},
+    {"algorithm": keeping("b*")},
     {"metric": "loss", "metric_mode": "max"},
     {"lr": {0: 0.1, 2: 0.01}, "epochs": {0: 2, 1: 1}},
     {"architecture": "released_star.Star", "updates": "int8"},
@@ -111,7 +106,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("at_least", {"architecture": "gossip", "at_least": 1}),
     ("deadline_s", {"architecture": "gossip", "deadline_s": 9}),
     ("wait_for_lost", {"architecture": "async", "wait_for_lost": True}),
-    ("local layers", {"model": "released_readers.two_layers", "algorithm": keeping("1")}),
+    ("local layers", {"model": "some/model", "text": "a", "algorithm": keeping("*.score")}),
     ("answers and messages", {"model": "some/model", "text": "a", "target": "label", "task": "text"}),
     ("stored streams", {**LINEAR, "reader": "released_readers.Finite"}),
     ("secret augmentation", {**LINEAR, "reader": "released_readers.Noisy", "epsilon": 8, "of": "records"}),
@@ -140,7 +135,7 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
     Path("released_star.py").write_text(OWN_ARCHITECTURE)
-    Path("released_readers.py").write_text(READERS + TWO_LAYERS)
+    Path("released_readers.py").write_text(READERS)
 
 
 def packed(**options: Any) -> bytes:

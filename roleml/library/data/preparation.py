@@ -12,7 +12,6 @@ from typing import Any
 import numpy as np
 
 from roleml.core.logs import warn_once
-from roleml.library.data.conversations import as_prompt_rows
 from roleml.library.data.loading import BatchTransform
 from roleml.library.data.options import DataOptions
 from roleml.library.data.reader_choice import open_source, read_for_prediction
@@ -23,6 +22,7 @@ from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.source import TableSource
 from roleml.library.data.tables.survey import Style
+from roleml.library.models.conversations import as_prompt_rows
 from roleml.shared.importing import as_definition
 
 logger = logging.getLogger("roleml.data")

@@ -16,7 +16,6 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.broken_files import note_broken_files
-from roleml.library.data.conversations import is_list_of_messages
 from roleml.library.data.data_modules import loaders_of
 from roleml.library.data.dataset_items import is_array
 from roleml.library.data.datasets import ScanRules
@@ -47,6 +46,7 @@ from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
 from roleml.library.floors import floors
+from roleml.library.models.conversations import is_list_of_messages
 from roleml.library.models.frameworks import is_data_module, is_data_module_class
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition

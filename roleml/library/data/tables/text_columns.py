@@ -8,12 +8,12 @@ from itertools import islice
 
 import numpy as np
 
-from roleml.library.data.conversations import conversation_of, looks_like_messages
 from roleml.library.data.sources import Array
 from roleml.library.data.strings import key_of
 from roleml.library.data.tables.formats import as_cell
 from roleml.library.data.tables.grid import Grid
 from roleml.library.data.tables.table import Table
+from roleml.library.models.conversations import conversation_of, looks_like_messages
 
 _LETTER = re.compile(r"[^\W\d_]")
 

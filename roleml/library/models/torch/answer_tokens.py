@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import torch
 from jinja2 import TemplateError
 
-from roleml.library.data.conversations import ChatMessage, Conversation, Instruction
+from roleml.library.models.conversations import ChatMessage, Conversation, Instruction
 
 
 class AnswerTokens(NamedTuple):

@@ -25,8 +25,8 @@ from torch.optim import Optimizer
 
 from roleml.core.logs import warn_once
 from roleml.core.role.helpers import check_cancelled
-from roleml.library.data.conversations import Conversation
 from roleml.library.floors import floors, warn_owner
+from roleml.library.models.conversations import Conversation
 from roleml.library.models.observed import Observe, ObservedBatch
 from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
 from roleml.library.models.torch.answer_tokens import AnswerTokenizer, padded
