@@ -15,6 +15,8 @@ for user in "$@"; do
     esac
 done
 days=${DAYS:-365}
+# Each actor has a copy of the authority, so it must outlive many certificates: it gets 30 years more.
+authority_days=$((days + 10950))
 
 umask 077
 mkdir -p "$folder"
@@ -29,10 +31,22 @@ issue() { # NAME EXTENSIONS
         openssl x509 -req -CA ca.pem -CAkey ca.key -CAcreateserial -days "$days" -extfile "$2" -out "$1.pem"
 } 2>/dev/null
 
+authority() {
+    openssl req -x509 -new -key ca.key -days "$authority_days" -subj "/CN=RoleML test authority" \
+        -addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign -out ca.pem
+}
+
 if [ ! -e ca.key ]; then
     key ca.key
-    openssl req -x509 -new -key ca.key -days "$days" -subj "/CN=RoleML test authority" \
-        -addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign -out ca.pem
+    authority
+elif ! openssl x509 -in ca.pem -noout -checkend $((days * 86400)) > /dev/null; then
+    end=$(openssl x509 -in ca.pem -noout -enddate)
+    echo "$0: the authority expires before the new certificates, on ${end#*=}." >&2
+    if openssl x509 -in ca.pem -noout -subject | grep -q "RoleML test authority"; then
+        authority # with the same key and name, so the old ca.pem accepts the new certificates until its end
+        echo "It has been extended. Give the new ca.pem to the broker and all actors before that day." \
+            "For a hub, repeat 'roleml hub init'." >&2
+    fi
 fi
 
 case $host in

@@ -92,6 +92,7 @@ MOVED: dict[str, str] = {
     "roleml.hub.censor": "roleml.hub.site_rules.censor",
     "roleml.hub.checksums": "roleml.hub.common.checksums",
     "roleml.hub.client": "roleml.hub.at_user.client",
+    "roleml.cli.hub.systemd": "roleml.cli.systemd",
     "roleml.cli.hub.study": "roleml.hub.at_user.submitting",
     "roleml.hub.copies": "roleml.hub.at_user.downloads",
     "roleml.hub.device": "roleml.hub.at_site.device",

@@ -21,7 +21,7 @@ MANUAL = [DOCS / "index.md", *sorted(page for part in PARTS for page in DOCS.glo
 API_PAGES = sorted(DOCS.glob("reference/api/*.md"))
 PAGES = [*MANUAL, ROOT / "README.md"]
 
-#: The comments before blocks whose commands need a broker. test_readme.py and test_docs_hub.py run them.
+#: The comments before blocks whose commands need a broker. Other tests than test_docs.py run them.
 NEEDS_BROKER = "needs RabbitMQ|needs other machines|newcomer: on RabbitMQ"
 SAMPLE_DATA = "python examples/tools/sample_data.py"
 
@@ -34,6 +34,7 @@ NOT_RUN = {
     "downloads a model": r"^fine-tuning\.md: roleml train ",
     "needs Docker's registry": r": (docker compose |brokers/make-env\.sh)",
     "needs the reader's broker with TLS": r": roleml hub init .*@broker\.example",
+    "is run by test_upkeep.py": r"^hub\.md: roleml (broker up --host|hub init \w+ --sites \S+ --users \w+$)",
     "is run by test_readme.py": r"^README\.md: make demo",
     "is run by test_examples.py": r"^examples\.md: python examples/tutorial/fedavg\.py$",
 }

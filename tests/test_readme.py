@@ -35,6 +35,7 @@ from tests.manual import (
     type_in,
     write_named_blocks,
 )
+from tests.namespaces import Network
 from tests.programs import ROOT, Program
 
 README = ROOT / "README.md"
@@ -280,40 +281,40 @@ def wait_for_offer(site: Path, number: int) -> None:
 @pytest.mark.broker
 @pytest.mark.one_try("privacy")
 @pytest.mark.check
-def test_the_readme_trains_a_signed_model_at_two_sites(
-    tmp_path: Path, managed_node: Node, managed_url: str
-) -> None:
-    laptop = tmp_path / "laptop"
-    laptop.mkdir()
-    write_named_blocks(laptop, README)
+@pytest.mark.cold_starts
+@pytest.mark.timeout(400)
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has network namespaces")
+def test_the_readme_trains_a_signed_model_at_two_sites(tmp_path: Path) -> None:
+    """The commands are unchanged. Each machine is a network namespace, whose user has no privileges."""
     lines = [line for line in command_lines(README, with_broker=True) if line not in commands("on RabbitMQ")]
-    key, init, trust, hub, join, *approvals = lines
-    private_broker = f"--broker '{managed_url}' --management http://127.0.0.1:{managed_node.management_port}"
-    init, replaced = re.subn(r"--broker \S+", private_broker, init)
-    assert replaced == 1
-    type_in(laptop, [key, init, trust])
+    *preparations, hub, join, approve_statistics, approve_training = lines
+    with Network(tmp_path) as network:
+        laptop = network.add_hub()
+        assert laptop.run("id -u") == "1000\n"
+        write_named_blocks(laptop.home, README)
+        for line in preparations:
+            assert "warning" not in laptop.run(line)
+        laptop.start(hub)
 
-    sites = [tmp_path / "north", tmp_path / "south"]
-    for site in sites:
-        site.mkdir()
-        shutil.move(laptop / f"study/{site.name}.invitation", site)
-        shutil.copy(ROOT / f"examples/standing/{site.name}/patients.csv", site)
+        sites = {name: network.add_site(name) for name in ("north", "south")}
+        for name, site in sites.items():
+            shutil.move(laptop.home / f"study/{name}.invitation", site.home)
+            shutil.copy(ROOT / f"examples/standing/{name}/patients.csv", site.home)
+            site.start(join.replace("north", name))
+        keys = [site.home / f"roleml-{name}/keys/public.txt" for name, site in sites.items()]
+        wait_until(
+            lambda: all(file.exists() and file.read_text().count(":") == 2 for file in keys), DEADLINE_S
+        )
 
-    with ExitStack() as stack:
-        start(stack, laptop, hub)
-        programs = [start(stack, site, join.replace("north", site.name)) for site in sites]
-        for program in programs:
-            program.line_with("have the fingerprint")
-        call = start(stack, laptop, "at_sites")
-        call.line_with("run 1")
-        for number, approve in enumerate(approvals, start=1):
-            for site in sites:
-                wait_for_offer(site, number)
-                type_in(site, [approve.replace("north", site.name)])
-        assert call.end() == 0, call.text
+        call = laptop.start("python at_sites.py")
+        for number, approve in enumerate([approve_statistics, approve_training], start=1):
+            for name, site in sites.items():
+                wait_for_offer(site.home, number)
+                site.run(approve.replace("north", name))
+        assert call.wait() == 0
 
-    (file,) = laptop.glob("runs/*/run.json")
-    assert json.loads(file.read_text("utf-8"))["result"]["clients.test_accuracy"] > 0.8, call.text
+    (file,) = laptop.home.glob("runs/*/run.json")
+    assert json.loads(file.read_text("utf-8"))["result"]["clients.test_accuracy"] > 0.8
 
 
 @pytest.mark.broker

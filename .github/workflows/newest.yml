@@ -27,4 +27,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14" # the newest one that RoleML supports
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create network namespaces
       - run: make test-newest

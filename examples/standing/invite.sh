@@ -3,8 +3,8 @@
 # container. The hub is also a user, so that 'docker compose exec hub roleml submit' works.
 set -eu
 
-rm -f /study/*.invitation  # they would keep the keys of another ROLEML_DEVICE_FILE
-roleml hub init /study --devices north,south,west --users hub --admins alice --device-file "$ROLEML_DEVICE_FILE"
+rm -f /study/*.invitation /study/roleml-rules.yaml  # they would keep the keys of another ROLEML_DEVICE_FILE
+roleml hub init /study --sites north,south,west --users hub --admins alice --device-file "$ROLEML_DEVICE_FILE"
 
 deliver() { # FILE VOLUME
     chown roleml "/volumes/$2"

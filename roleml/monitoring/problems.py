@@ -20,7 +20,9 @@ SLOW_FACTOR = 10
 SLOW_S, USUAL_AFTER = 1.0, 3
 #: The largest difference of clocks that is not a problem.
 CLOCK_S = 5.0
+#: The days before its end from which a certificate is a problem. A new authority must reach all machines.
 CERTIFICATE_DAYS = 14
+AUTHORITY_DAYS = 90
 DAY_S = 86400
 #: The maximum number of actors to name for each version.
 MOST_NAMES = 10
@@ -175,17 +177,26 @@ def certificates(survey: Survey) -> dict[str, float]:
     return {**survey.certificates, **{holder: end for holder, end in ends.items() if end is not None}}
 
 
+def certificate_warnings(ends: Mapping[str, float]) -> list[str]:
+    """Return a sentence with its remedy for each certificate that expires soon. `ends` is by holder."""
+    return [f"{each.text}; {each.remedy}" for each in _ending_certificates(ends)]
+
+
 def _ending_certificates(ends: Mapping[str, float]) -> Iterator[Finding]:
     """Yield a warning for each certificate that expires soon, or has expired."""
     for holder, end in ends.items():
         days = (end - time.time()) / DAY_S
-        if days <= CERTIFICATE_DAYS:
+        kind = holder.partition(" ")[0]
+        if days <= (AUTHORITY_DAYS if kind == "authority" else CERTIFICATE_DAYS):
             when = f"expires in {days:.1f} days" if days > 0 else f"expired {-days:.1f} days ago"
             yield Finding(
-                "warning",
-                "certificate",
-                f"the certificate of {holder} {when}",
-                "renew it, and restart that node of the broker"
-                if holder.startswith("broker ")
-                else "renew it, and replace its file; actors read the file again at their next connection",
+                "warning", "certificate", f"the certificate of {holder} {when}", _renewal_advice(kind)
             )
+
+
+def _renewal_advice(kind_of_holder: str) -> str:
+    if kind_of_holder == "broker":
+        return "repeat 'roleml broker up --host', or for your own RabbitMQ, renew it and restart that node"
+    if kind_of_holder == "authority":
+        return "renew it, and give it to all machines; for a hub, 'roleml hub init' updates the invitations"
+    return "renew it, and replace its file; actors read the file again at their next connection"

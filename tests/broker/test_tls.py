@@ -142,7 +142,8 @@ ECHO = {"echo": ["bob/echo"]}
 def test_the_ends_of_all_certificates_are_known(secured: Secured, actors: Actors) -> None:
     url, end = secured.url(cert="app.bob"), pytest.approx(time.time() + 365 * 86400, abs=86400)
     holders = [f"broker localhost:{secured.port}", f"authority {secured.certificates}/ca.pem", "user app.bob"]
-    assert certificate_ends(BrokerURL.parse(url, "bob")) == dict.fromkeys(holders, end)
+    ends = [end, pytest.approx(time.time() + 31 * 365 * 86400, abs=86400), end]
+    assert certificate_ends(BrokerURL.parse(url, "bob")) == dict(zip(holders, ends, strict=True))
     assert actors.start("bob", broker=url).report()["certificate_ends_at"] == end
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import re
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -50,7 +51,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Docker:
     monkeypatch.setattr(container, "subprocess", docker)
     monkeypatch.setattr(container, "time", clock)
     monkeypatch.setattr(container, "shutil", SimpleNamespace(which=lambda name: name))
-    monkeypatch.setattr(container, "speaks_amqp", lambda _: next(docker.answers, False))
+    monkeypatch.setattr(container, "speaks_amqp", lambda _, tls: next(docker.answers, False))
     monkeypatch.setattr("roleml.cli.broker.updown.taken", lambda *_: [])
     return docker
 
@@ -159,3 +160,19 @@ def test_broker_up_and_compose_name_the_same_minor_version_of_rabbitmq() -> None
     assert re.fullmatch(r"rabbitmq:\d+\.\d+-management", container.IMAGE)
     for name in ("docker-compose.yml", "docker-compose.cluster.yml", "brokers/make-env.sh"):
         assert re.findall(r"rabbitmq:\d[\w.-]*", (ROOT / name).read_text()) == [container.IMAGE], name
+
+
+def test_a_container_for_other_machines_runs_as_its_owner_and_keeps_its_image_and_port(
+    docker: Docker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(container, "sys", SimpleNamespace(platform="linux"))
+    monkeypatch.setattr(container, "raise_open_files_limit", lambda: 4096)
+    up = ("up", "--host", "hub.example.org")
+    assert docker(*up, "--docker", "--image", "rabbitmq:4.2", "--port", "6000") == (0, "rm run")
+    first = docker.commands[1]
+    assert f"--network host --user {os.getuid()}:" in " ".join(first)
+    assert (docker(*up), docker(*up, "--port", "6001")) == ((0, ""), (2, ""))
+    docker("down")
+    docker.answers = iter([True])
+    assert (docker(*up), docker.commands[1]) == ((0, "rm run"), first)
+    assert "listeners.ssl.default = 6000\n" in (docker.broker.folder / "node1/rabbitmq.conf").read_text()

@@ -94,7 +94,7 @@ def run_join(arguments: argparse.Namespace) -> int:
 
 def _print_unit(command: str, options: dict[str, Any]) -> int:
     """Check the settings, and print the unit. Everybody can read a unit, so it gets no password."""
-    from roleml.cli.hub.systemd import unit, withheld_variables
+    from roleml.cli.systemd import unit, withheld_variables
     from roleml.hub.common.login import login
     from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 

@@ -59,6 +59,20 @@ def overview_for(invitation: str, name: str | None) -> Overview:
     return Overview(site, devices=devices, invited=[] if devices else [site])
 
 
+def warn_about_certificates(broker: str | None, name: str | None) -> bool:
+    """Warn of each certificate of an invitation or URL that expires soon. Return True if any does."""
+    from roleml.hub.common.login import user_login
+    from roleml.messaging.rabbitmq.admin.tls import certificate_ends
+    from roleml.messaging.rabbitmq.url import BrokerURL
+    from roleml.monitoring.problems import certificate_warnings
+
+    name, url = user_login(broker, name)
+    warnings = certificate_warnings(certificate_ends(BrokerURL.parse(url, name)))
+    for warning in warnings:
+        say(f"warning: {warning}")
+    return bool(warnings)
+
+
 def _is_invitation(text: str) -> bool:
     """Return True for the path of an invitation, even if its holder has renamed the file."""
     from roleml.shared.yaml_files import YAMLError, load_yaml

@@ -6,6 +6,7 @@ A site's invitation is a file of `DeviceSettings`. A user's has only the keys fo
 from __future__ import annotations
 
 import os
+import re
 import textwrap
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,11 +22,15 @@ from roleml.hub.site_rules.settings import DEVICE_FILE
 from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replacing
 from roleml.shared.text_files import read_text
+from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, load_yaml
 
 SUFFIX = ".invitation"
+_LOGIN_KEYS = ("broker", "password", "authority")
 #: the keys that differ from one invitation to the next, or that come from the broker
-OF_LOGIN = ("name", "folder", "broker", "password", "authority")
+OF_LOGIN = ("name", "folder", *_LOGIN_KEYS)
+#: Each invitation lists all sites, and libyaml writes a long list faster.
+_DUMPER = yaml.CSafeDumper if yaml.__with_libyaml__ else yaml.SafeDumper
 
 _SECRET = "It has a password: send it in a safe way, and let nobody else read it."
 _OF_DEVICE = f"""\
@@ -50,7 +55,16 @@ def require_known_invitations(folder: Path) -> None:
     """Raise CommandError if an invitation in the folder has a later format, and so must not be changed."""
     for file in sorted(folder.glob(f"*{SUFFIX}")):
         with suppress(OSError, YAMLError, ValueError):  # a damaged invitation has no known number
-            checked_content(load_yaml(file), file)
+            if re.search(r"format['\"]?\s*:", read_text(file)):  # parsing a thousand files would take long
+                checked_content(load_yaml(file), file)
+
+
+def changed_login_keys(file: Path, login: Mapping[str, str]) -> list[str]:
+    """Return the keys in which `login` differs from that of a file, or all if the file is unreadable."""
+    with suppress(OSError, YAMLError, ValueError):
+        if isinstance(old := load_yaml(file), dict):
+            return [key for key in _LOGIN_KEYS if str(old.get(key) or "").strip() != login.get(key, "")]
+    return list(login)
 
 
 def invite_device(
@@ -65,7 +79,7 @@ def invite_device(
         rule = value_at(load_yaml(file) if file.exists() else SAFE_RULES, "environment", IDENTIFIERS)
         changes = {**changes, "environment": without_empty({IDENTIFIERS: rule, **changes["environment"]})}
     if file.exists():
-        return _write_private_file(file, _set_yaml_keys(read_text(file), {**changes, **login}))
+        return update_private_file(file, {**changes, **login})
     rules = without_empty({**SAFE_RULES, "sites": sites, **changes})
     explained = [
         f"# {key}: {DEVICE_FILE.fields[key].description}\n{_yaml_entry(key, value)}\n"
@@ -78,29 +92,44 @@ def invite_device(
 def invite_user(folder: Path, name: str, login: Mapping[str, str], pages: str | None) -> Path:
     """Write the invitation of a user. ``pages`` says how an admin logs in to the management pages."""
     head = _OF_USER.format(name=name) + (f"#\n# {pages}\n" if pages else "")
-    return _write_private_file(folder / f"{name}{SUFFIX}", f"{head}\n{_yaml_entries(login)}")
+    file = folder / f"{name}{SUFFIX}"
+    own_keys = {}  # such as a proxy
+    with suppress(OSError, YAMLError, ValueError):
+        if isinstance(old := load_yaml(file), dict):
+            own_keys = {key: value for key, value in old.items() if key not in _LOGIN_KEYS}
+    return _write_private_file(file, f"{head}\n{_yaml_entries({**login, **own_keys})}")
 
 
 def write_hub_file(file: Path, values: Mapping[str, Any]) -> None:
     """Write these keys. The other keys and the comments of an existing file stay."""
-    _write_private_file(file, _set_yaml_keys(read_text(file) if file.exists() else _OF_HUB, values))
+    update_private_file(file, values, head=_OF_HUB)
 
 
-def _set_yaml_keys(text: str, values: Mapping[str, Any]) -> str:
-    """Return a YAML text with these top-level keys set. Its other keys and its comments stay."""
-    for key, value in values.items():
+def update_private_file(file: Path, values: Mapping[str, Any], head: str = "") -> Path:
+    """Set top-level keys of a YAML file, and keep its other keys and comments. A new file begins with `head`.
+
+    A `broker` without an `authority` removes the file's authority, which would refuse that broker.
+    """
+    text = read_text(file) if file.exists() else head
+    try:
         root = yaml.compose(text)
-        if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
-            text = _yaml_entries(yaml.safe_load(text))
-            root = yaml.compose(text)
-        for name, node in root.value if root else ():
-            if name.value == key:
-                end = len(text[: _end_of_value(node)].rstrip())
-                text = text[: name.start_mark.index] + _yaml_entry(key, value) + text[end:]
-                break
-        else:
-            text = f"{text.rstrip()}\n{_yaml_entry(key, value)}\n"
-    return text
+    except yaml.YAMLError as error:  # its text may quote a password
+        raise CommandError(
+            f"{file} is not valid YAML; repair or delete it, and repeat the command"
+        ) from error
+    if isinstance(root, yaml.MappingNode) and root.flow_style:  # a file of the form {...}
+        text = _yaml_entries(yaml.safe_load(text))
+        root = yaml.compose(text)
+    entries = {key: _yaml_entry(key, value) for key, value in values.items()}
+    if "broker" in entries:
+        entries.setdefault("authority", "")
+    for name, node in reversed(root.value if root else ()):  # from the end, so that the marks stay valid
+        if name.value in entries:
+            end = len(text[: _end_of_value(node)].rstrip())
+            text = text[: name.start_mark.index] + entries.pop(name.value) + text[end:]
+    for entry in filter(None, entries.values()):
+        text = f"{text.rstrip()}\n{entry}\n"
+    return _write_private_file(file, text)
 
 
 def _end_of_value(node: yaml.Node) -> int:
@@ -117,8 +146,8 @@ def _yaml_entries(values: Mapping[str, Any]) -> str:
 def _yaml_entry(key: str, value: Any) -> str:
     if key == "authority":
         return f"{key}: |\n{textwrap.indent(value.strip(), '  ')}"
-    written = yaml.safe_dump(
-        [value], default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 20
+    written = yaml.dump(
+        [value], Dumper=_DUMPER, default_flow_style=True, sort_keys=False, allow_unicode=True, width=1 << 20
     )
     return f"{key}: {written.strip()[1:-1]}"
 

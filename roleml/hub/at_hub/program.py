@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -14,15 +15,20 @@ from roleml.hub.at_site.program import ReloadingSettings, machine_login, stand_b
 from roleml.hub.common.messages import HUB, HUB_ROLE
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.messaging.rabbitmq.admin.shelf import Shelf
+from roleml.messaging.rabbitmq.admin.tls import certificate_ends
 from roleml.messaging.rabbitmq.url import BrokerURL
+from roleml.monitoring.problems import certificate_warnings
 
 logger = logging.getLogger("roleml.hub")
+
+CERTIFICATE_CHECK_S = 86400.0
 
 
 def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
     """Keep the queue until a signal, and return the exit code. ``given`` has keys of `HubSettings`."""
     current = ReloadingSettings(HubSettings, file, given)
     _, url = machine_login(current(), given.get("broker"), HUB)
+    stopped = threading.Event()
 
     def add_hub(actor: BaseActor, folder: Path) -> None:
         broker = BrokerURL.parse(url, HUB)
@@ -34,12 +40,20 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
         hub = Hub(current, store, folder / "runs", is_connected=actor.is_connected)
         hub.restore()
         actor.add_role(HUB_ROLE.instance_name, hub)
+        if broker.scheme == "amqps":
+            threading.Thread(
+                target=_watch_certificates, args=(broker, stopped), name="roleml-certificates", daemon=True
+            ).start()
 
-    return stand_by(
-        HUB,
-        url,
-        lambda: current().of_own_machine(),
-        ready_file,
-        add_hub,
-        current.fault,
-    )
+    try:
+        return stand_by(HUB, url, lambda: current().of_own_machine(), ready_file, add_hub, current.fault)
+    finally:
+        stopped.set()
+
+
+def _watch_certificates(broker: BrokerURL, stopped: threading.Event) -> None:
+    """Log the certificates that expire soon, now and then daily. An open connection would never notice."""
+    while not stopped.is_set():
+        for warning in certificate_warnings(certificate_ends(broker)):
+            logger.warning("%s", warning)
+        stopped.wait(CERTIFICATE_CHECK_S)

@@ -8,6 +8,7 @@ import re
 import shlex
 import ssl
 import subprocess
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,8 +17,10 @@ from urllib.parse import quote
 
 import pika.exceptions
 import pytest
+import yaml
 
 from roleml.cli.main import main, parser
+from roleml.hub.at_hub import invitations
 from roleml.hub.at_site import program as standing
 from roleml.hub.common.login import user_login
 from roleml.hub.common.messages import Assignment
@@ -31,6 +34,7 @@ from roleml.messaging.transport import wrapped_transports
 from tests.actors import Actors, Probe, wait_until
 from tests.broker.node import Node
 from tests.broker.test_tls import make_certificates
+from tests.programs import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +45,7 @@ PLAIN = ["--broker", "amqp://admin:secret@broker.example"]
 @pytest.fixture(autouse=True)
 def in_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
 
 
 @pytest.fixture
@@ -60,6 +65,8 @@ def users(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         ManagementAPI, "post", lambda *_, body: found.update({each["name"]: each for each in body["users"]})
     )
     monkeypatch.setattr("roleml.messaging.rabbitmq.admin.sync_connection.connect", Mock())
+    monkeypatch.setattr(ManagementAPI, "delete", lambda _, __, name: found.pop(name))
+    monkeypatch.setattr("roleml.messaging.rabbitmq.admin.tls._open_socket", Mock(side_effect=OSError))
     return found
 
 
@@ -262,3 +269,132 @@ def test_init_needs_an_administrator_and_keeps_the_description_of_a_vhost(
     finally:
         node.delete_user("nora")
         node.delete_vhost("described")
+
+
+def init(*words: str, rules: str | None = None) -> int:
+    """Call `hub init study`, with a --device-file that has these rules."""
+    if rules is not None:
+        Path("rules.yaml").write_text(rules)
+        words += ("--device-file", "rules.yaml")
+    return main(["hub", "init", "study", *PLAIN, *words])
+
+
+def invitation(name: str) -> dict[str, Any]:
+    return yaml.safe_load(Path(f"study/{name}.invitation").read_text())
+
+
+def test_a_late_site_gets_the_rules_of_the_study_but_not_the_exception_of_another(
+    users: dict[str, Any],
+) -> None:
+    init(*NAMES, rules="min_count: 20\ncolumns: {never: [postcode]}\nmax_seconds: null\nenvironment: {A: b}")
+    init("--sites", "north,south", rules="threads: 2")
+    init("--sites", "east", rules="min_count: 3\nenvironment: {C: d}")
+    init("--sites", "west")
+    north, east, west = map(invitation, ("north", "east", "west"))
+    differing = {key for key in north | west if north.get(key) != west.get(key)}
+    assert differing == {"name", "folder", "broker", "password", "sites"}
+    assert (west["min_count"], east["min_count"], east["columns"]) == (20, 3, {"never": ["postcode"]})
+    assert east["environment"] == north["environment"] | {"C": "d"}
+
+
+def test_a_folder_without_stored_rules_says_so_until_it_has_them(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    init(*NAMES, rules="min_count: 20")
+    Path("study/roleml-rules.yaml").unlink()
+    for name in ("west", "east"):
+        assert init("--sites", name) == 0
+        assert re.search(f"rules are unknown.*{name}.*--device-file", capsys.readouterr().err)
+    init("--sites", "west", rules="min_count: 20")
+    Path("rules.yaml").rename("study/roleml-rules.yaml")
+    init("--sites", "isle")
+    assert "unknown" not in capsys.readouterr().err
+    assert invitation("west")["min_count"] == invitation("isle")["min_count"] == 20
+
+
+@pytest.mark.parametrize("more", [[], ["--sites", "west"]])
+def test_a_move_changes_the_login_in_all_invitations_and_nothing_else(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str], more: list[str]
+) -> None:
+    make_certificates(Path("tls"), "broker.example")
+    init(*NAMES, "--broker", "amqps://a:b@broker.example?cafile=tls/ca.pem", rules="min_count: 20")
+    for name in ("north", "alice"):
+        file = Path(f"study/{name}.invitation")
+        file.write_text(file.read_text().replace("min_count: 20", "min_count: 50") + "proxy: http://p:1\n")
+    before = {name: invitation(name) for name in ("north", "alice", "carol")}
+    Path("study/south.invitation").unlink()
+    users.clear()
+    assert init("--broker", "amqps://a:b@other.example", *more) == 0
+    for name, keys in before.items():
+        del keys["authority"]
+        assert invitation(name) == keys | {"broker": f"amqps://{name}@other.example:5671/study"}
+        assert f"study.{name}" in users
+    assert invitation("south")["min_count"] == 20
+    assert re.search("on north, south +set 'broker' and 'authority' in your", capsys.readouterr().out)
+
+
+def test_adding_a_site_does_no_work_for_the_others(
+    users: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    init(*NAMES)
+    before = dict(users)  # an import would give each hash a new salt
+    monkeypatch.setattr(ManagementAPI, "get", get := Mock(return_value=list(users.values())))
+    monkeypatch.setattr(invitations, "load_yaml", load := Mock(wraps=invitations.load_yaml))
+    assert init("--sites", "west") == 0
+    assert users == before | {"study.west": users["study.west"]}
+    get.assert_called_once_with("users")
+    assert [call.args[0].name for call in load.call_args_list] == ["hub.yaml"]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--remove west",
+        "--remove hub",
+        "--rotate west",
+        "--remove north,south",
+        "--sites north --remove north",
+    ],
+)
+def test_a_wrong_change_of_members_changes_nothing(users: dict[str, Any], words: str) -> None:
+    init(*NAMES)
+    before = dict(users), Path("study/hub.yaml").read_text()
+    assert init(*words.split()) == 2
+    assert (users, Path("study/hub.yaml").read_text()) == before
+
+
+def test_only_the_folder_of_a_study_replaces_passwords_that_it_lacks(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    init(*NAMES)
+    assert (
+        main(["hub", "init", "other/study", *PLAIN, *NAMES, "--rotate", "hub,north,south,alice,carol"]) == 2
+    )
+    passwords = Path("study/roleml-users.txt")
+    backup = passwords.read_text()
+    assert init("--rotate", "north") == 0
+    passwords.write_text(backup)
+    assert init() == 2
+    assert "add --rotate north" in " ".join(capsys.readouterr().err.split())
+    assert (init("--rotate", "north"), init()) == (0, 0)
+
+
+def test_an_authority_that_ends_soon_is_reported_and_the_script_extends_it(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(command: str) -> str:
+        return subprocess.run(shlex.split(command), check=True, capture_output=True, text=True).stderr
+
+    subject = "-subj '/CN=RoleML test authority'"
+    run(f"openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.pem -days 60 {subject}")
+    broker = ["--broker", "amqps://a:b@broker.example?cafile=ca.pem"]
+    init(*NAMES, *broker)
+    assert "authority ca.pem expires in 60.0 days" in capsys.readouterr().err
+    Path("old.pem").write_text(invitation("north")["authority"])
+    assert "has been extended" in run(f"'{ROOT}/brokers/make-certificates.sh' . broker.example")
+    init(*broker)
+    said = capsys.readouterr()
+    assert (said.err, "set 'authority' in your invitation" in said.out) == ("", True)
+    Path("new.pem").write_text(invitation("north")["authority"])
+    run("openssl verify -CAfile old.pem server.pem")
+    run(f"openssl verify -attime {int(time.time()) + 300 * 86400} -CAfile new.pem server.pem")

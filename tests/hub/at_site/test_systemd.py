@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from roleml.cli.hub import systemd
+from roleml.cli import systemd
 from roleml.cli.main import main
 
 LOGIN = "broker: amqp://north@127.0.0.1:1/study\npassword: secret\n"

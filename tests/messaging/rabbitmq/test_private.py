@@ -36,7 +36,7 @@ def children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
         "speaks_amqp": True,
         "is_free": True,
     }.items():
-        monkeypatch.setattr(module, name, lambda *_, value=value: value)
+        monkeypatch.setattr(module, name, lambda *_, value=value, **__: value)
     monkeypatch.chdir(tmp_path)
     touch(Path("release/sbin/rabbitmq-server"))
     return children
@@ -121,7 +121,7 @@ def test_a_folder_without_a_broker_is_not_deleted(tmp_path: Path) -> None:
 def test_a_node_that_does_not_start_is_stopped_and_says_why(
     children: Mock, code: int | None, output: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "speaks_amqp", lambda _: False)
+    monkeypatch.setattr(module, "speaks_amqp", lambda _, tls: False)
     children.run.side_effect = lambda *_, **__: Mock(exit_code=code)
     touch(tmp_path / "node1" / "output", output)
     with pytest.raises(BrokerNotUpError, match=error):
@@ -198,7 +198,7 @@ def test_a_cluster_with_a_crashed_node_is_not_reported_as_running(
     children: Mock, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert up("--nodes 3") == 0
-    monkeypatch.setattr(module, "speaks_amqp", lambda port: port != 7001)
+    monkeypatch.setattr(module, "speaks_amqp", lambda port, tls: port != 7001)
     assert up("--nodes 3") == 1
     assert (
         "no node answers at port 7001. Stop it with 'roleml broker down --folder b'"

@@ -8,12 +8,21 @@ import json
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
-from roleml.messaging.rabbitmq.private.node import HERE, NodeFiles, Ports, free_ports, is_free, speaks_amqp
+from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, Endpoint
+from roleml.messaging.rabbitmq.private.node import (
+    HERE,
+    NodeFiles,
+    Ports,
+    free_ports,
+    is_free,
+    raise_open_files_limit,
+    speaks_amqp,
+)
 from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.children import Child, Children, is_running
 from roleml.shared.errors import RoleMLError
@@ -94,8 +103,32 @@ class PrivateBroker:
         from roleml.messaging.rabbitmq.url import BrokerURL  # imports pika
 
         running = self.running()
-        hosts = () if running is None else BrokerURL.parse(running.url).hosts
-        return [port for _, port in hosts if not speaks_amqp(port)]
+        if running is None:
+            return []
+        url = BrokerURL.parse(running.url)
+        return [port for _, port in url.hosts if not speaks_amqp(port, tls=url.scheme == "amqps")]
+
+    def has_private_data(self) -> bool:
+        """Tell whether the folder has been used by a broker without TLS."""
+        return (self.folder / "password").exists() and not (self.folder / AUTHORITY).exists()
+
+    def tls_url(self, endpoint: Endpoint) -> str:
+        """Return the administrator's URL of a broker for other machines. It works only on this machine."""
+        options = urlencode(
+            {"cafile": self.folder / AUTHORITY, "server_name": endpoint.host}, quote_via=quote
+        )
+        return f"amqps://{ADMIN}:{quote(self.password(), safe='')}@{HERE}:{endpoint.port}?{options}"
+
+    def tls_node(self, server: Server, endpoint: Endpoint, configuration: str) -> NodeFiles:
+        """Return the only node of a broker for other machines."""
+        (node,) = self._nodes(server, [endpoint.port], ["rabbitmq_management"], configuration, None)
+        return replace(
+            node,
+            # The data belong to a node's name. With a fixed name, the folder can move to another path.
+            name="roleml-hub@localhost",
+            settings={**node.settings, f"loopback_users.{ADMIN}": "true"},
+            certificates=self.folder,
+        )
 
     def password(self) -> str:
         """Return the administrator's password, which is created on the first call."""
@@ -125,10 +158,18 @@ class PrivateBroker:
         Raises:
             BrokerNotUpError: a node ended, or took longer than two minutes. All nodes were stopped.
         """
+        url = url_of(self.password(), ports, _vhosts(definitions or {})[0]["name"])
+        return self._start_nodes(server, self._nodes(server, ports, plugins, configuration, definitions), url)
+
+    def start_with_tls(self, server: Server, endpoint: Endpoint, configuration: str = "") -> Running:
+        """Start a node for other machines, whose certificate is in the folder. Raises as `start`."""
+        raise_open_files_limit()
+        node = self.tls_node(server, endpoint, configuration)
+        return self._start_nodes(server, [node], self.tls_url(endpoint))
+
+    def _start_nodes(self, server: Server, nodes: Sequence[NodeFiles], url: str) -> Running:
         if self.running() is None:
             self.stop()  # the port mapper of a broker that has crashed
-        password = self.password()
-        nodes = self._nodes(server, ports, plugins, configuration, definitions)
         self.folder.chmod(0o700)
         for node in nodes:
             node.write()
@@ -145,10 +186,9 @@ class PrivateBroker:
             }
             pids[f"-port {nodes[0].ports.epmd}"] = epmd.pid
             management = None
-            if "rabbitmq_management" in plugins:
+            if "rabbitmq_management" in nodes[0].plugins:
                 management = f"http://{HERE}:{nodes[0].ports.management}"
-            vhost = _vhosts(definitions or {})[0]["name"]
-            running = Running(url_of(password, ports, vhost), management, str(self.folder), pids)
+            running = Running(url, management, str(self.folder), pids)
             running.write(self.record)
             unless_recorded.pop_all()
         return running
@@ -275,7 +315,9 @@ def _wait_until_up(children: Children, nodes: Sequence[NodeFiles], processes: Se
         for node, process in zip(nodes, processes, strict=True):
             if (code := process.exit_code) is not None:
                 raise BrokerNotUpError(f"{node.name} ended with {code} while starting\n{_why(node)}")
-        starting[:] = [node for node in starting if not speaks_amqp(node.ports.amqp)]
+        starting[:] = [
+            node for node in starting if not speaks_amqp(node.ports.amqp, tls=bool(node.certificates))
+        ]
         return not starting
 
     if not children.wait_for(all_up, START_TIMEOUT_S):

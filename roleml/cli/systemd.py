@@ -1,4 +1,4 @@
-"""The systemd unit that runs `roleml hub` or `roleml join` as a service.
+"""The systemd unit that runs `roleml hub`, `roleml join` or `roleml broker up` as a service.
 
 After a reboot, a disk or share may be mounted late. So the unit starts again after every failure, even after
 a usage error such as a missing file. It does not use `RequiresMountsFor`, because systemd never tries a
@@ -50,7 +50,7 @@ User={user}
 WorkingDirectory={folder}
 {variables}{checks}ExecStart={start}
 SyslogIdentifier=roleml-{command}
-# The program stops the processes of its runs itself.
+# The program stops its child processes itself.
 KillMode=mixed
 SuccessExitStatus=143
 # Try again after every failure, since the data may be mounted late.

@@ -1,0 +1,229 @@
+"""The work of `roleml hub init`: bring a study's broker and folder up to date, and say who must do what."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+import sys
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+from roleml.cli.broker.provision import DEFAULT_USERS
+from roleml.cli.hub.membership import Membership, changed_membership
+from roleml.cli.hub.study_broker import StudyBroker, default_authority, find_broker
+from roleml.hub.at_hub.invitations import (
+    SUFFIX,
+    changed_login_keys,
+    invite_device,
+    invite_user,
+    require_known_invitations,
+    write_hub_file,
+)
+from roleml.hub.at_hub.study_rules import RULES_FILE, merge_rules, read_rules_file, store_rules, stored_rules
+from roleml.hub.common.messages import HUB
+from roleml.hub.site_rules.settings import HubSettings, read_settings
+from roleml.messaging.rabbitmq.admin.passwords import read_passwords
+from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
+from roleml.monitoring.problems import certificate_warnings
+from roleml.shared.units import counted, some_of
+from roleml.shared.usage import CommandError
+
+#: Who must act, such as "on north", and what they must do.
+Step = tuple[str, str]
+
+
+def update_study(arguments: argparse.Namespace) -> None:
+    """Check everything, then change the broker, and write the files once the hub's login works."""
+    folder: Path = arguments.folder
+    file = folder / "hub.yaml"
+    before = read_settings(HubSettings, file if file.exists() else None)
+    with_password = {user.rpartition(".")[2] for user in read_passwords(folder / DEFAULT_USERS)}
+    members = changed_membership(arguments, before, with_password)
+    changes = read_rules_file(arguments.device_file) if arguments.device_file else {}
+    rules = stored_rules(folder)
+    require_known_invitations(folder)
+    broker = find_broker(arguments)
+    _refuse_unintended_move(arguments, broker, before, members)
+    expiring = certificate_warnings(certificate_ends(broker.local))
+    for warning in filter(None, [key_usage_warning(broker.local), *expiring]):
+        _warn(warning)
+
+    passwords = broker.provision(members, folder / DEFAULT_USERS)
+    hub_login = _hub_login(broker, passwords[HUB])
+    changed_at_hub = changed_login_keys(file, hub_login)
+    moved_keys = [key for key in changed_at_hub if key != "password"] if before.password else []
+    named = {*arguments.devices, *arguments.users, *arguments.admins, *members.rotated}
+    concerns_all = moved_keys or not (named or members.removed)
+    invited = [name for name in members.names if concerns_all or name in named]
+    without_file = [name for name in invited if not (folder / f"{name}{SUFFIX}").exists()]
+    if rules is None and not before.password:
+        rules = {}
+    rules = _update_rules(arguments, members, rules, changes, set(without_file).intersection(members.devices))
+
+    steps: list[Step] = []
+    holders_by_keys = defaultdict(list)
+    for name in invited:
+        invitation = folder / f"{name}{SUFFIX}"
+        login = broker.login(name, passwords[name])
+        own_changes = changes if name in arguments.devices else {}
+        if name in without_file:  # its holder may have taken the only copy
+            keys = [*moved_keys, "password"] if name in members.rotated else moved_keys
+            own_changes = merge_rules(rules, own_changes)
+        else:
+            keys = changed_login_keys(invitation, login)
+        first_step = _write_invitation(folder, name, login, own_changes, members, broker)
+        if keys and name not in members.added:
+            holders_by_keys[name in members.devices, tuple(keys)].append(name)
+        elif name in named or name in without_file:
+            steps.append(first_step)
+    for name in members.removed:
+        (folder / f"{name}{SUFFIX}").unlink(missing_ok=True)
+    # The hub's file comes last, so that a repeated command still notices an interrupted move.
+    write_hub_file(file, _hub_keys(file, members, broker) | hub_login)
+
+    if changed_at_hub:
+        command = f"roleml hub {shlex.quote(str(file))}"
+        steps.insert(0, ("on this machine", f"restart '{command}'" if before.password else command))
+    steps += [
+        _new_login_step(names, keys, are_sites=sites) for (sites, keys), names in holders_by_keys.items()
+    ]
+    if before.password and before.devices and before.devices != members.devices:
+        steps.append(
+            ("on the other sites", "compare and accept the keys, once 'roleml runs' shows the change")
+        )
+    _print_summary(folder, invited, members, steps)
+    _warn_about_address(broker)
+
+
+def _refuse_unintended_move(
+    arguments: argparse.Namespace, broker: StudyBroker, before: HubSettings, members: Membership
+) -> None:
+    """Raise CommandError if a change of members would also move the study to or from the broker of --host."""
+    authority = before.authority and before.authority.strip()
+    if arguments.broker or not (before.password and members.has_changes) or authority == broker.authority:
+        return
+    if broker.local is not broker.public:
+        problem = (
+            "this study does not use the broker of 'roleml broker up --host'; name its own with --broker"
+        )
+    elif authority and authority == default_authority():
+        problem = "ROLEML_BROKER names another broker than that of this study; unset it"
+    else:
+        return
+    raise CommandError(f"{problem}. To move the study, first run this command without any names")
+
+
+def _hub_login(broker: StudyBroker, password: str) -> dict[str, str]:
+    """Return the hub's login. Behind NAT, a machine may be unable to reach its own public address."""
+    if broker.local is not broker.public and (error := broker.hub_login_error(password, locally=False)):
+        _warn(
+            f"this machine cannot reach the address in the invitations, so the hub uses 127.0.0.1. Check "
+            f"--host, DNS and the firewall with 'roleml doctor INVITATION' at a site. The error was: {error}"
+        )
+        return broker.login(HUB, password, locally=True)
+    return broker.login(HUB, password)
+
+
+def _update_rules(
+    arguments: argparse.Namespace,
+    members: Membership,
+    rules: dict[str, Any] | None,
+    changes: dict[str, Any],
+    new_sites: set[str],
+) -> dict[str, Any]:
+    """Store and return the study's rules, and say where `new_sites` get theirs. None means unknown `rules`.
+
+    `changes` become rules of the study unless the command names only some sites: an exception for one site
+    must not reach the next one.
+    """
+    file = arguments.folder / RULES_FILE
+    sites = some_of(sorted(new_sites))
+    is_for_study = not arguments.devices or set(arguments.devices) == set(members.devices)
+    if rules is None and not (arguments.device_file and is_for_study):
+        if new_sites:
+            _warn(
+                f"the study's rules are unknown, since there is no {file}. The invitation of {sites} may "
+                "lack rules that the other sites have; repeat this command with the study's --device-file. "
+                f"For later sites, copy that file to {file}"
+            )
+        return {}
+    if rules and new_sites:
+        print(f"gave {sites} the study's rules from {file}: {', '.join(rules)}")
+    if changes and not is_for_study:
+        print(f"{arguments.device_file} applies only to the named sites; for all later ones, edit {file}")
+    elif changes and not arguments.devices:
+        print(f"{arguments.device_file} applies to later sites; name the existing ones with --sites")
+    updated = merge_rules(rules or {}, changes if is_for_study else {})
+    if updated != rules or not file.exists():
+        store_rules(arguments.folder, updated)
+    return updated
+
+
+def _write_invitation(
+    folder: Path,
+    name: str,
+    login: dict[str, str],
+    rules: dict[str, Any],
+    members: Membership,
+    broker: StudyBroker,
+) -> Step:
+    """Write the invitation of a site or a user, and return the first step of a new holder."""
+    if name in members.devices:
+        written = invite_device(folder, name, login, members.devices, rules)
+        return f"on {name}", f"roleml join {written.name} --data PATH"
+    pages = f"{str(broker.api).removesuffix('api')} as {broker.public.vhost}.{name}"
+    hint = f"With this password, you can watch the broker at {pages}" if name in members.admins else None
+    return f"for {name}", f"roleml submit FILE --broker {invite_user(folder, name, login, hint).name}"
+
+
+def _hub_keys(file: Path, members: Membership, broker: StudyBroker) -> dict[str, Any]:
+    """Return the keys to set in the hub's file, except for its login."""
+    keys: dict[str, Any] = {"devices": members.devices, "users": members.users, "admins": members.admins}
+    if not file.exists():
+        keys["folder"] = f"roleml-{HUB}"
+    if broker.local.proxy is not None:  # the hub runs on this machine, and each site has its own network
+        keys["proxy"] = broker.local.options["proxy"]
+    return keys
+
+
+def _new_login_step(names: list[str], keys: tuple[str, ...], *, are_sites: bool) -> Step:
+    """Return the step for the holders of invitations in which these keys of the login have changed."""
+    if not are_sites:
+        return f"for {some_of(names)}", "use the new invitation instead of the old one"
+    return f"on {some_of(names)}", (
+        f"set {' and '.join(map(repr, keys))} in your invitation as in the new one, and restart\n"
+        "'roleml join'. Keep your own file and folder, which have your rules and keys"
+    )
+
+
+def _print_summary(folder: Path, invited: list[str], members: Membership, steps: list[Step]) -> None:
+    if members.removed:
+        print(f"removed {some_of(members.removed)} from the hub and the broker")
+    invitations = f" and {counted(len(invited), 'invitation')}" if invited else ""
+    print(f"wrote the hub's file{invitations} to {folder}{os.sep}")
+    if not steps:
+        print("No other login has changed, so nobody needs a new invitation.", flush=True)
+        return
+    caution = "An invitation has a password, so send it in a safe way. " if invited else ""
+    print(f"{caution}The next steps:")
+    width = max(len(place) for place, _ in steps)
+    for place, text in steps:
+        print(f"  {place:{width}}  " + text.replace("\n", "\n" + " " * (width + 4)), flush=True)
+
+
+def _warn_about_address(broker: StudyBroker) -> None:
+    """Print a warning if the invitations only work on this machine, lack TLS, or lack client certificates."""
+    url = broker.public
+    host = url.hosts[0][0]
+    if host in ("localhost", "::1") or host.startswith("127."):
+        _warn(f"the invitations name {host}, so they only work on this machine")
+    elif url.scheme != "amqps":
+        _warn("without TLS, others in the network can read passwords and messages; use amqps://")
+    elif "certfile" in url.options:
+        _warn("the invitations have no client certificates; if the broker needs them, add 'certfile' to each")
+
+
+def _warn(text: str) -> None:
+    print(f"warning: {text}", file=sys.stderr)
