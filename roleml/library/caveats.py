@@ -52,6 +52,7 @@ class SiteAbsence(str, Enum):
 
     OFFLINE = "offline"
     PAUSED = "paused"
+    LOCKED_OUT = "login refused by the broker"
     NOT_JOINED = "invited, but never joined"
     REFUSED = "refused the run"
     NOT_APPROVED = "no approval by the owner"

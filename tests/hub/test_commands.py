@@ -46,6 +46,7 @@ class Scripted(HubClient):
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
+        self._gets_notices = False
         self.folder, self.is_online = folder, True
         self.states: list[RunView | BaseException] = [RUNNING]
         self.orders: list[Any] = []

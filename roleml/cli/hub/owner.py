@@ -103,7 +103,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
 
     Unless `in_full` or `as_json` is set, these are only the open runs and the recent ones.
     """
-    from roleml.hub.site_rules.keyring import pending_key_change
+    from roleml.hub.site_rules.keyring import keys_in_use, pending_key_change
     from roleml.hub.ui.record_tables import site_table
 
     runs = record.runs()
@@ -116,6 +116,9 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
         say(f"to see {counted(len(earlier), 'earlier run')} too, and all details, add --all")
     for run in runs:
         _print_next_steps(record, run)
+    in_use = keys_in_use(record.folder)
+    if in_use is not None:
+        say(*in_use.describe(record.folder))
     change = pending_key_change(record.folder)
     if change is not None:
         say(
@@ -163,7 +166,7 @@ def add_decisions(add: Callable[..., object]) -> None:
         help="as the owner, try a waiting run on one batch; nothing is sent",
     )
     add("--trust", metavar="DIGEST", help="as the owner, give the code of one waiting run all rights")
-    add("--accept-keys", metavar="FINGERPRINT", help="as the owner, accept new keys of other sites")
+    add("--accept-keys", metavar="FINGERPRINT", help="as the owner, confirm the keys, or accept new ones")
 
 
 def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
@@ -179,7 +182,10 @@ def decide_or_list(folder: Path, arguments: argparse.Namespace) -> int:
         change = consent_to_keys(record.folder, arguments.accept_keys)
         if arguments.json:
             print(json.dumps(asdict(change), indent=2))
-        say(f"the site accepts the keys ({change.summary}) when it next reaches the hub")
+        if change.summary:
+            say(f"the site accepts the keys ({change.summary}) when it next reaches the hub")
+        else:
+            say("you have confirmed the keys in use; each further key needs your consent")
         return 0
     if arguments.trust is not None:
         run = record.trust(arguments.trust)

@@ -133,7 +133,7 @@ def _overview(arguments: argparse.Namespace) -> Overview | None:
 
 def _is_troubled(overview: Overview) -> bool:
     return any(run.hanging for run in overview.runs) or any(
-        each.state == "offline" for each in overview.devices
+        each.state == "offline" or each.is_locked_out for each in overview.devices
     )
 
 

@@ -101,6 +101,12 @@ class _Tap(Sink):
             root.addHandler(self)
             let_pass()
 
+    def send_now(self, actor: str) -> None:
+        """Send the waiting records of an actor without waiting for their batch to fill."""
+        buffer = self._buffers.get(actor)
+        if buffer is not None:
+            buffer.flush()
+
     def remove(self, buffer: LogBuffer) -> None:
         """Send the waiting records of an actor, and stop forwarding."""
         if self._buffers.get(buffer.name) is buffer:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.hub.common.formats import checked_content
-from roleml.hub.common.messages import CheckIn, from_mapping
+from roleml.hub.common.messages import from_mapping
 from roleml.hub.site_rules.keyring import KEY_LINE, fingerprint
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.shared.replacing import replace_text
@@ -46,18 +46,6 @@ class KeyDirectory:
             except OSError as error:  # each site names its key again
                 logger.warning("the public keys cannot be stored: %s", error)
             return True
-
-    def news_for(self, told: CheckIn, settings: HubSettings) -> dict[str, str] | None:
-        """Return the public keys of all admitted sites, for the site that has sent a check-in.
-
-        Return None if that site has already seen them, or has no signing key.
-        """
-        if not told.key:
-            return None
-        keys, current_fingerprint = self.offer(settings)
-        if told.keys_seen == current_fingerprint:
-            return None
-        return keys
 
     def offer(self, settings: HubSettings) -> tuple[dict[str, str], str]:
         """Return the public keys of all admitted sites by name, and their fingerprint."""

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
+from roleml.hub.at_hub.audience import SiteAudience, UserAudience
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.schedule import Schedule, Ticket
 from roleml.hub.at_hub.store import State, Store
@@ -27,6 +29,7 @@ from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
     HUB,
+    IDLE_S,
     LARGEST_PIECE_BYTES,
     LONGEST_NOTE,
     OPEN,
@@ -34,13 +37,16 @@ from roleml.hub.common.messages import (
     CheckIn,
     Orders,
     Overview,
+    RunView,
     from_mapping,
 )
+from roleml.hub.common.notices import LEAVING, listen_for_notices, send_notice
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import RESERVED, Packed, Submission
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
+from roleml.messaging.observers import owner_of
 from roleml.runs.folder import HUB_RECORD
 from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
@@ -50,19 +56,22 @@ from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
 
+#: The longest time between two decisions. After news, it is the second time for each site, so that a large
+#: hub handles the news of many sites together.
 TICK_S = 0.5
+TICK_PER_SITE_S = 0.001
 #: The most queued and running runs of one user.
 MOST_OPEN = 100
 #: The number of a submitter's notes that the queue keeps for a run, and the characters of each.
 MOST_NOTES = 20
-#: If no site checks in for longer than this, the cause may be the broker, or the hub's own network.
+#: If the check-ins of all sites are this late, the cause may be the broker, or the hub's own network.
 QUIET_S = 2 * BUSY_S
 #: The record has one line for all files of a run that a user reads within this time.
 FETCH_S = 600.0
 
 
 class Hub(Role, Runnable):
-    """The role that keeps the queue of runs. It never calls a site: sites ask for their orders.
+    """The role that keeps the queue of runs. Sites and users get a notice of news, and then ask for them.
 
     Args:
         settings: returns the current settings.
@@ -71,7 +80,7 @@ class Hub(Role, Runnable):
         is_connected: tells whether the hub has its broker.
     """
 
-    #: Lets the sites ask at once. It has no content, since everybody may subscribe.
+    #: Lets sites of earlier releases ask at once. It has no content, since everybody may subscribe.
     changed = Event()
 
     def __init__(
@@ -94,6 +103,11 @@ class Hub(Role, Runnable):
         self._site_copies: dict[str, Packed] = {}
         self._announced: dict[int, tuple[str, bool]] = {}
         self._ended = threading.Event()
+        self._due = threading.Event()
+        self._sites = SiteAudience()
+        self._users = UserAudience()
+        #: the keys at the last search for sites that need a notice
+        self._announced_keys: dict[str, str] = {}
         self._keys = KeyDirectory(runs.with_name("keys.json"))
         self._is_connected = is_connected
         self._record = Record(runs.with_name(HUB_RECORD))
@@ -128,23 +142,30 @@ class Hub(Role, Runnable):
                 ticket.begin_again()
 
     def run(self) -> None:
-        while not self._ended.wait(TICK_S):
+        listen_for_notices(self, LEAVING, self._forget_session)
+        while True:
+            pause_s = min(TICK_S, TICK_PER_SITE_S * len(self._schedule.members))
+            self._due.wait(TICK_S - pause_s)
+            if self._ended.wait(pause_s):
+                return
+            self._due.clear()
             self._advance()
 
     def stop(self) -> None:
         self._ended.set()
+        self._due.set()
 
     def _advance(self, *, has_news: bool = False) -> bool:
-        """Make the due decisions, store them, and tell the sites. Return false if they are not stored."""
+        """Make the due decisions, store them, and send notices. Return false if they are not stored."""
         with self._saving:
             settings = self._settings()
             schedule = self._schedule
             with self._lock:
-                if settings is not self._applied:
-                    self._remove_unadmitted(settings)
+                removed = [] if settings is self._applied else self._remove_unadmitted(settings)
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
-                if schedule.advance(time.time()) or has_news:
+                has_news |= schedule.advance(time.time())
+                if has_news:
                     self._submissions = {
                         each.digest: self._submissions[each.digest] for each in schedule.open
                     }
@@ -164,6 +185,9 @@ class Hub(Role, Runnable):
             stored = self._store.save(state, submissions)
             before = self._announced
             now = self._announced = {t.number: (t.state, t.waits) for t in state.tickets if t.state in OPEN}
+        for name in removed:
+            send_notice(self, name)
+        self._send_notices(settings, has_news=has_news)
         if before == now:
             return stored
         for each in state.tickets:
@@ -174,16 +198,49 @@ class Hub(Role, Runnable):
         self.changed.emit({})
         return stored
 
-    def _remove_unadmitted(self, settings: HubSettings) -> None:
-        """Remove the sites, and end the runs of the users, that the settings do not admit."""
+    def _send_notices(self, settings: HubSettings, *, has_news: bool) -> None:
+        """Notify the sites and users whose last answers are outdated. `has_news` is that of the schedule."""
+        schedule = self._schedule
+        now = time.time()
+
+        @cache
+        def view_of(number: int) -> RunView | None:
+            ticket = schedule.tickets.get(number)
+            return None if ticket is None else run_view(schedule, ticket, now)
+
+        with self._lock:
+            keys, _ = self._keys.offer(settings)
+            names = [name for name in schedule.witnesses if self._sites.take_if_unnotified(name)]
+            if has_news or keys is not self._announced_keys:
+                self._announced_keys = keys
+                names += self._sites.take_outdated(schedule.orders, keys)
+            names = [name for name in names if schedule.members[name].online]
+            sessions = self._users.take_outdated(view_of, now)
+        for name in (*sessions, *names):
+            send_notice(self, name)
+
+    def _forget_session(self, session: str) -> None:
+        with self._lock:
+            self._users.forget(session)
+
+    def _remove_unadmitted(self, settings: HubSettings) -> list[str]:
+        """Remove the sites, and end the runs of the users, that the settings do not admit.
+
+        Return the removed sites that need a notice.
+        """
+        removed = []
         schedule = self._schedule
         self._applied = settings
         schedule.invited = list(settings.devices or ())
         for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
+            if name in self._sites and schedule.members[name].online:
+                removed.append(name)
+            self._sites.forget(name)
             schedule.remove(name)
         for ticket in schedule.open:
             if not settings.is_user(ticket.owner):
                 schedule.end(ticket, "stopped", f"{ticket.owner} was removed from the hub", time.time())
+        return removed
 
     def _record_event(self, event: str, ticket: Ticket, by: str = "", reason: str = "") -> None:
         """Add a line to the record. With a full disk, users must still be able to fetch and delete runs."""
@@ -214,14 +271,19 @@ class Hub(Role, Runnable):
             now = time.time()
             if settings is not self._applied:
                 self._applied = None
+            before = self._schedule.members.get(name)
+            was_online = before is not None and before.online
             if name != HUB:
-                if now > self._heard + QUIET_S:
+                interval_s = IDLE_S if was_online else 0.0  # a site that returns checks in at once
+                if now > self._heard + interval_s + QUIET_S:
                     self._schedule.excuse_devices(self._heard + QUIET_S, now)
                 self._heard = now
-            _, self._schedule.key_fingerprint = self._keys.offer(settings)
+            keys, self._schedule.key_fingerprint = self._keys.offer(settings)
             self._schedule.check_in(name, state, now)
-            orders = self._schedule.orders(name)
-        return asdict(replace(orders, keys=self._keys.news_for(state, settings)))
+            orders = replace(self._schedule.orders(name), keys=keys)
+            answer = self._sites.answer(name, state, orders, self._schedule.key_fingerprint)
+        self._due.set()
+        return asdict(answer)
 
     @MemberHandler("device", "lost")
     def on_lost(self, device: RoleInstanceID, _: MemberChange) -> None:
@@ -232,6 +294,9 @@ class Hub(Role, Runnable):
     def on_back(self, device: RoleInstanceID, _: MemberChange) -> None:
         with self._lock:
             self._schedule.record_reconnection(device.actor_name, time.time())
+            takes_notices = device.actor_name in self._sites
+        if takes_notices:  # its check-in may have overtaken the news of its loss
+            send_notice(self, device.actor_name)
 
     @Service(expand=True)
     def read_submission(
@@ -408,6 +473,20 @@ class Hub(Role, Runnable):
             invited = [name for name in admitted if name not in schedule.members]
             devices = device_views(schedule, visible, now, user)
             return asdict(Overview(user, runs, devices, invited, stores_caveats=True, knows_rare_values=True))
+
+    @Service(expand=True)
+    def follow_run(self, caller: RoleInstanceID, number: int, session: str, revision: str) -> dict[str, Any]:
+        """Return the `RunChanges` since the answer `revision`. The `session` gets a notice of the next."""
+        user = caller.actor_name
+        self.require(owner_of(session) == user, f"{session} is not a session of {user}")
+        with self._as_user(caller, number) as visible:
+            now = time.time()
+            view = run_view(self._schedule, visible[number], now)
+            changes = self._users.answer(session, revision, view, now)
+            limits_s = [run.fleet.unattended_s for run in self._schedule.open if run.owner == user]
+        # the questions show that the user attends her runs
+        interval_s = min([changes.interval_s, *(limit_s / 4 for limit_s in limits_s if limit_s)])
+        return asdict(replace(changes, interval_s=interval_s))
 
     @Service(expand=True)
     def list_files(self, caller: RoleInstanceID, number: int) -> dict[str, tuple[int, int]]:

@@ -10,7 +10,7 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 
 from roleml.hub.at_hub.consent import describe_missing_consent, devices_without_consent
-from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, Assignment, CheckIn, Orders
+from roleml.hub.common.messages import HUB, IDLE_S, LOCKED_OUT, OPEN, Activity, Assignment, CheckIn, Orders
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.fleet import FleetOptions
@@ -140,6 +140,8 @@ class _Roster:
     refusals: dict[str, str] = field(default_factory=dict)
     #: the site that each actor would get; None after a change
     hosts: dict[str, str] | None = None
+    #: see `Assignment.candidates`; None after a change
+    candidates: list[str] | None = None
     #: see `Ticket.left_out`; it is computed together with `hosts`
     left_out: dict[str, list[str]] = field(default_factory=dict)
     #: for each site that needs several pieces for the submission: its progress at the time of a check-in
@@ -172,6 +174,8 @@ class Schedule:
         self.key_fingerprint = ""
         #: the sites in the hub's file, whether they have joined or not
         self.invited: list[str] = []
+        #: the sites whose next check-in would prove that others are away, and not the broker
+        self.witnesses: set[str] = set()
 
     @property
     def open(self) -> list[Ticket]:
@@ -180,7 +184,9 @@ class Schedule:
     def check_in(self, name: str, told: CheckIn, now: float) -> None:
         """Store the state that the site `name` has reported, and update the rosters of the open runs."""
         before = self.members.get(name)
-        self.members[name] = Member(told, now, before.available if before and told.paused else now)
+        member = self.members[name] = Member(told, now, now)
+        if told.paused and before is not None and not before.works:
+            member.available = before.available
         if before is None:
             self._order = None
         if before is None or not before.online or _scheduling_state(before.told) != _scheduling_state(told):
@@ -291,7 +297,9 @@ class Schedule:
         if member.told.site.rules.keys().isdisjoint(("approve", "ask_to_trust")):
             return None
         roster = self._roster(ticket)
-        return self._sort_machines(roster.asked - roster.refusals.keys())
+        if roster.candidates is None:
+            roster.candidates = self._sort_machines(roster.asked - roster.refusals.keys())
+        return roster.candidates
 
     def activity(self, name: str, ticket: Ticket) -> Activity:
         """Return the last reported state of a run's process on the machine `name`."""
@@ -333,6 +341,7 @@ class Schedule:
 
     def advance(self, now: float) -> bool:
         """End and start the runs that are due. Return false if no run or site has changed."""
+        self.witnesses = set()
         for name, member in self.members.items():
             if member.online and member.is_silent(now):
                 self.lose(name, member.available)
@@ -386,6 +395,7 @@ class Schedule:
         """Bring the roster of a run up to date for one machine."""
         member = self.members.get(name)
         token = ticket.token
+        was_candidate = name in roster.asked and name not in roster.refusals
         if not ticket.hosts:
             _set_membership(roster.asked, name, self._fits(name, ticket))
         is_asked = name == HUB or name in roster.asked
@@ -404,6 +414,8 @@ class Schedule:
         roster.refusals.pop(name, None)
         if refusal and is_asked:
             roster.refusals[name] = refusal
+        if was_candidate != (name in roster.asked and not refusal):
+            roster.candidates = None
         is_willing = name in roster.asked and not refusal and not (ticket.hosts and is_unapproved)
         is_able = is_willing and self._works(name)
         if is_able != (name in roster.able):
@@ -466,12 +478,14 @@ class Schedule:
         roster = self._roster(ticket)
         if not ticket.needed <= len(roster.able) < len(roster.asked):
             return
-        heard = max(self.members[name].seen for name in roster.able)  # after that, the broker may be away
-        gone = [
-            name
-            for name in roster.asked - roster.able
-            if name in ticket.refusals or min(now, heard) - self.members[name].available > ticket.fleet.wait_s
-        ]
+        witness = max(roster.able, key=lambda name: self.members[name].seen)
+        heard = min(now, self.members[witness].seen)  # after that, the broker may be away
+        gone = []
+        for name in roster.asked - roster.able:
+            if name in ticket.refusals or heard - self.members[name].available > ticket.fleet.wait_s:
+                gone.append(name)
+            elif now - self.members[name].available > ticket.fleet.wait_s:
+                self.witnesses.add(witness)
         if gone:
             ticket.waits = False
             ticket.reason = f"it went on without {', '.join(sort_naturally(gone))}"
@@ -491,7 +505,7 @@ class Schedule:
         devices = set(roster.hosts.values())
         if len(hosts) < ticket.needed:
             lack = f"it needs {counted(ticket.needed, 'site')}, and has {len(hosts)}"
-            lack += self._describe_wishes(ticket) + self._describe_absent(roster)
+            lack += self._describe_wishes(ticket) + self._describe_absent(ticket)
             return "; ".join(filter(None, [lack, describe_missing_consent(roster.left_out)]))
         unapproved = roster.unapproved & devices
         if unapproved:
@@ -574,6 +588,8 @@ class Schedule:
             return SiteAbsence.FAILED
         if not member.online:
             return SiteAbsence.OFFLINE
+        if member.told.paused.startswith(LOCKED_OUT):
+            return SiteAbsence.LOCKED_OUT
         if member.told.paused:
             return SiteAbsence.PAUSED
         if name in ticket.left_out:
@@ -595,14 +611,14 @@ class Schedule:
         )
         return f"; still downloading: {abbreviate_names(names)}" if names else ""
 
-    def _describe_absent(self, roster: _Roster) -> str:
+    def _describe_absent(self, ticket: Ticket) -> str:
         """Name the sites that a queued run could have if they worked."""
+        roster = self._roster(ticket)
         names = self._sort_machines(roster.asked - roster.able - roster.refusals.keys())
-        by_state = {
-            "offline": [name for name in names if not self.members[name].online],
-            "paused": [name for name in names if self.members[name].online],
-        }
-        return "".join(f"; {state}: {abbreviate_names(each)}" for state, each in by_state.items() if each)
+        by_reason: dict[str, list[str]] = {}
+        for name in names:
+            by_reason.setdefault(self._why_absent(name, ticket).value, []).append(name)
+        return "".join(f"; {reason}: {abbreviate_names(each)}" for reason, each in sorted(by_reason.items()))
 
     def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
         """Return True if the hub and these sites can take the run beside those that they already have."""
@@ -616,7 +632,7 @@ class Schedule:
 
 
 def _scheduling_state(told: CheckIn) -> object:
-    """Return the part of a check-in on which rosters and starts depend. The rest changes each second."""
+    """Return the part of a check-in on which rosters and starts depend."""
     faults = {
         token: (each.error, each.data_changed, each.failure)
         for token, each in told.parts.items()

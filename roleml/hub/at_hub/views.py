@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from roleml.hub.at_hub.consent import describe_missing_consent
 from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
 from roleml.hub.common.checksums import changed_data_warning
-from roleml.hub.common.messages import HUB, OPEN, Activity, DeviceView, RunView
+from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, RunView
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
 from roleml.shared.units import ago
@@ -33,8 +33,9 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     waiting = {}
     hanging = []
     for name, activity in _awaited_machines(schedule, ticket).items():
+        age_s = now - schedule.members[name].seen if name in schedule.members else 0.0
         absence = _describe_absence(schedule, name, ticket, now)
-        waiting[name] = absence or transfers.get(name) or _describe_work(activity)
+        waiting[name] = absence or transfers.get(name) or _describe_work(activity, age_s)
         if _seems_to_hang(activity) and not absence and name not in transfers:
             hanging.append(name)
     warnings = []
@@ -177,13 +178,14 @@ def _seems_to_hang(activity: Activity) -> bool:
     return activity.idle_s >= max(HANGING_S, 2 * (activity.usual_s or 0))
 
 
-def _describe_work(activity: Activity) -> str:
-    """Return words for the state of a run's process, such as "working for 40 s, usually 5 s"."""
+def _describe_work(activity: Activity, age_s: float) -> str:
+    """Return words such as "working for 40 s, usually 5 s" for a process whose report is `age_s` old."""
     if _seems_to_hang(activity):
         return f"seems to hang: {activity.handler or 'its process'} has been idle for {ago(activity.idle_s)}"
     if not activity.handler:
         if activity.state == "running":
             return "working"
         return activity.state
-    slow = Running("", "", "", activity.for_s, activity.usual_s).is_slow
-    return f"working for {ago(activity.for_s)}" + (f", usually {ago(activity.usual_s or 0)}" if slow else "")
+    for_s = activity.for_s + min(age_s, IDLE_S)  # within that time, the site would have told of a change
+    slow = Running("", "", "", for_s, activity.usual_s).is_slow
+    return f"working for {ago(for_s)}" + (f", usually {ago(activity.usual_s or 0)}" if slow else "")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
@@ -13,6 +14,7 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import EventHandler, MemberChange, MemberHandler
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Args, Payloads
+from roleml.hub.at_site.check_in_times import check_in_interval_s
 from roleml.hub.at_site.submissions import Submissions
 from roleml.hub.at_site.trial import WaitingRuns
 from roleml.hub.common.messages import (
@@ -25,12 +27,14 @@ from roleml.hub.common.messages import (
     Orders,
     from_mapping,
 )
+from roleml.hub.common.notices import listen_for_news
+from roleml.hub.common.order_changes import apply_changes
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.censor import public_check_in
 from roleml.hub.site_rules.description import describe_site
-from roleml.hub.site_rules.keyring import Keyring, fingerprint
+from roleml.hub.site_rules.keyring import Keyring
 from roleml.hub.site_rules.policy import judge_run, refusal_reason
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -40,6 +44,8 @@ from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
 
+#: The relationship that has the hub while it sends no notices, but only an event for all sites.
+_EARLIER_HUB = "earlier-hub"
 _UNRECORDED = "its record cannot be written"
 _LATER_RECORD = "its record has a later format; its owner has to restart it with the later version of RoleML"
 
@@ -57,6 +63,7 @@ class _Judged:
 class Device(Role, Runnable):
     """A role that passes the hub's orders to the `Supervisor` of its machine.
 
+    It checks in after a notice of the hub, after a change of its own state, and else at a slow interval.
     The hub's own machine has no `record`, and no owner who approves runs.
     """
 
@@ -83,31 +90,77 @@ class Device(Role, Runnable):
         self._verdicts: dict[str, str] = {}
         self._unapproved: list[str] = []
         self._judged: dict[str, _Judged] = {}
-        self._due = threading.Event()
+        #: the whole orders of the hub, and the state and the monotonic time of the check-in that got them
+        self._orders = Orders()
+        self._told = CheckIn()
+        self._told_s = 0.0
+        self._must_check_in = True
+        self._wake = threading.Event()
+        self._logged_status = ""
         self._ended = False
 
-    @EventHandler("hub", "changed")
+    @EventHandler(_EARLIER_HUB, "changed")
     def on_changed(self, source: RoleInstanceID, args: Args, payloads: Payloads) -> None:
-        self._due.set()
+        self._check_in_soon()
 
     @MemberHandler("hub", "back")
     def on_hub_back(self, hub: RoleInstanceID, _: MemberChange) -> None:
-        self._due.set()
+        self._check_in_soon()
+
+    def _check_in_soon(self) -> None:
+        self._must_check_in = True
+        self._wake.set()
 
     def run(self) -> None:
-        said = ""
+        listen_for_news(self, self._check_in_soon)
+        self._parts.on_change = self._wake.set
+        retry_s = BUSY_S
         while not self._ended:
-            self._due.clear()
             try:
-                news = self._check_in().refusal or f"{self.profile.name} stands by"
+                pause_s = self._check_in_if_due()
+                retry_s = BUSY_S
             except RoleInteractionError:
-                news = "the hub is offline; waiting for it"
-            if news != said and not self._ended:
-                said = news
-                logger.info("%s", news)
+                self._log_status("the hub is offline; waiting for it")
+                self._must_check_in = True
+                pause_s = retry_s
+                retry_s = min(2 * retry_s, IDLE_S)
             self._store_for_trials(self._unapproved)
-            self._due.wait(BUSY_S if self._judged or self._parts.activities() else IDLE_S)
+            self._wake.wait(pause_s)
+            self._wake.clear()
         self._store_for_trials([])  # the settings may change while the site is off
+
+    def _check_in_if_due(self) -> float:
+        """Look for changes at this site, check in if that is due, and return the time until the next look."""
+        if not self._must_check_in:
+            settings = self._settings()
+            self._update_keys(settings)  # the owner may have decided, or changed a rule
+            self._follow_orders(settings)
+            state = self._current_state(settings)
+            passed_s = time.monotonic() - self._told_s
+            interval_s = check_in_interval_s(self.profile.name, self._orders, self._told, state, passed_s)
+            if passed_s < interval_s:
+                return min(interval_s - passed_s, BUSY_S if self._judged or state.parts else IDLE_S)
+        self._must_check_in = False
+        orders = self._check_in()
+        if not orders.refusal:
+            self._follow_event(is_needed=not orders.revision)
+        self._log_status(orders.refusal or f"{self.profile.name} stands by")
+        return 0.0
+
+    def _follow_event(self, *, is_needed: bool) -> None:
+        """Subscribe to the event of a hub of an earlier release, or unsubscribe after its upgrade."""
+        relationships = self.ctx.relationships
+        if is_needed == relationships.instance_belongs_to_relationship(HUB_ROLE, _EARLIER_HUB):
+            return
+        if is_needed:
+            relationships.add_to_relationship(_EARLIER_HUB, HUB_ROLE)
+        else:
+            relationships.remove_from_relationship(_EARLIER_HUB, HUB_ROLE)
+
+    def _log_status(self, text: str) -> None:
+        if text != self._logged_status and not self._ended:
+            self._logged_status = text
+            logger.info("%s", text)
 
     def _store_for_trials(self, tokens: list[str]) -> None:
         """Let the owner try the runs with these tokens, under the current settings."""
@@ -121,13 +174,12 @@ class Device(Role, Runnable):
 
     def stop(self) -> None:
         self._ended = True
-        self._due.set()
+        self._wake.set()
 
-    def _check_in(self) -> Orders:
-        """Report to the hub, judge the runs in its answer, and pass the accepted ones to the supervisor."""
-        settings = self._settings()
+    def _current_state(self, settings: DeviceSettings) -> CheckIn:
+        """Return the check-in that this machine would send now, before the censor."""
         parts = self._parts
-        told = CheckIn(
+        return CheckIn(
             version_with_commit(),
             settings.labels,
             settings.max_runs,
@@ -139,20 +191,34 @@ class Device(Role, Runnable):
             site=describe_site(settings),
             works_for=settings.works_for,
             knows_identifiers=True,
+            revision=self._orders.revision,
             **self._keys.check_in_fields(settings),
         )
-        public = told
+
+    def _check_in(self) -> Orders:
+        """Report to the hub, download the submissions of its orders, and follow these."""
+        settings = self._settings()
+        public = self._told = self._current_state(settings)
+        self._told_s = time.monotonic()
         if settings.name != HUB:
-            public = public_check_in(told, settings.own_folder)
-        orders = from_mapping(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
-        if not orders.refusal and self._keys.update(settings, orders.keys):
-            self._judged = {}
-            self._due.set()
-        if orders.keys is not None and fingerprint(orders.keys) != told.keys_seen:
-            self._due.set()  # runs wait until the hub knows which keys this site accepts
-        self._submissions = self._downloads.fetch(orders.runs)
+            public = public_check_in(public, settings.own_folder)
+        answer = from_mapping(Orders, self.call(HUB_ROLE, "check-in", {"told": asdict(public)}))
+        self._orders = apply_changes(self._orders, answer)
+        self._update_keys(settings)
+        self._submissions = self._downloads.fetch(self._orders.runs)
         if self._downloads.is_downloading:
-            self._due.set()
+            self._check_in_soon()
+        self._follow_orders(settings)
+        return self._orders
+
+    def _update_keys(self, settings: DeviceSettings) -> None:
+        """Accept the keys in the orders as far as the owner allows. After a change, runs are judged again."""
+        if not self._orders.refusal and self._keys.update(settings, self._orders.keys):
+            self._judged = {}
+
+    def _follow_orders(self, settings: DeviceSettings) -> None:
+        """Judge the runs in the last orders, and pass the accepted ones to the supervisor."""
+        orders = self._orders
         runs = [each for each in orders.runs if each.token in self._submissions]
         self._judged = {each.token: self._judge(settings, each) for each in runs}
         verdicts = {each.token: self._verdict(settings, each) for each in runs}
@@ -161,11 +227,8 @@ class Device(Role, Runnable):
         accepted = [each for each in runs if each.hosts and verdicts[each.token] == ""]
         # After a restart, the supervisor would delete the checkpoints of a run that is still downloading.
         if all(each.token in self._submissions for each in orders.runs if each.hosts):
-            parts.want([(each, self._submissions[each.token]) for each in accepted])
+            self._parts.want([(each, self._submissions[each.token]) for each in accepted])
         self._record_ends(orders)
-        if (self._verdicts, self._unapproved) != (told.verdicts, told.unapproved):
-            self._due.set()
-        return orders
 
     def _judge(self, settings: DeviceSettings, run: Assignment) -> _Judged:
         """Check a run against the settings and the accepted keys, or return the cached result."""

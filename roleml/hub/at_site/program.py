@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.builders.errors import ConfigError
 from roleml.core.context import ActorProfile, Context
 from roleml.core.logs import configure_logging
@@ -30,6 +30,7 @@ from roleml.hub.site_rules.settings import DeviceSettings, Settings, read_settin
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import may_pass, queues_refused
+from roleml.messaging.transport import Presence
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
@@ -182,15 +183,23 @@ def stand_by(
         context = Context.build(ActorProfile(name), initial_relationships={"hub": [HUB_ROLE]})
         return BaseActor(context, broker=url, log_remote=False)
 
+    def on_presence(actor: str, _: Presence) -> None:
+        if actor == name:  # it has connected again
+            parts.login.hasten()
+
     def serve(actor: BaseActor, signals: StopSignals) -> None:
+        if record is not None:
+            record.show_lockout("")
         add_roles(actor, folder)
         actor.add_role("device", Device(settings, parts, keys=keys, record=record))
+        mailbox_of(actor).on_presence(on_presence)
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)
         try:
             with present_while(actor.is_connected, ready_file):
-                while not failed.wait(TEND_S):
+                while not failed.is_set():
                     parts.tend()
+                    parts.wait_for_work(TEND_S)
         finally:
             parts.close()
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import asdict
 from typing import Any, Literal
 
 from roleml.core.actor.actor import BaseActor
@@ -18,7 +21,8 @@ from roleml.core.role.exceptions import (
     TaskResultTimeoutError,
 )
 from roleml.hub.common.login import user_login
-from roleml.hub.common.messages import HUB_ROLE, OPEN, Overview, RunView, from_mapping
+from roleml.hub.common.messages import HUB, HUB_ROLE, OPEN, Overview, RunChanges, RunView, from_mapping
+from roleml.hub.common.notices import LEAVING, listen_for_news, send_notice
 from roleml.hub.common.record import Line
 from roleml.hub.common.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
@@ -26,6 +30,7 @@ from roleml.messaging.observers import OBSERVER_ROLE, new_session
 from roleml.messaging.progress import TransferProgress
 from roleml.shared.usage import CommandError
 
+#: The interval of questions to a hub that is offline, or whose release sends no notices.
 POLL_S = 0.5
 #: The interval of checks that the hub is online, while it has not answered a task.
 CHECK_S = 2.0
@@ -38,6 +43,14 @@ class HubClient(Role):
 
     All methods raise CommandError if the hub refuses, and MsgConnectionError if it is offline.
     """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._news = threading.Condition()
+        self._notices = 0
+        self._is_listening = False
+        #: False once the hub has turned out to have an earlier release
+        self._gets_notices = True
 
     def submit(self, submission: Submission) -> int | None:
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
@@ -74,23 +87,69 @@ class HubClient(Role):
         return from_mapping(Overview, self.ask("overview", number=number)).runs[0]
 
     def follow(self, number: int) -> Iterator[RunView | None]:
-        """Yield the state of a run again and again, until it has ended. None while the hub is offline."""
+        """Yield the state of a run at each change and every few seconds, until it has ended.
+
+        Yield None while the hub is offline.
+        """
         while True:
             try:
-                view = self.view(number)
+                for view in self._views_until(number, math.inf):
+                    yield view
+                    if view.state not in OPEN:
+                        return
             except MsgConnectionError:
-                view = None
-            yield view
-            if view is not None and view.state not in OPEN:
-                return
-            time.sleep(POLL_S)
+                yield None
+                time.sleep(POLL_S)
 
     def wait(self, number: int, until: Callable[[RunView], object], timeout_s: float) -> RunView:
         """Return the state of a run when it meets a condition, or else after the timeout."""
-        end_s = time.monotonic() + timeout_s
-        while not until(view := self.view(number)) and time.monotonic() < end_s:
-            time.sleep(POLL_S)
+        for view in self._views_until(number, time.monotonic() + timeout_s):
+            if until(view):
+                break
         return view
+
+    def stop_following(self) -> None:
+        """Tell the hub that this session needs no further notices."""
+        if self._is_listening and self._gets_notices:
+            send_notice(self, HUB, LEAVING)
+
+    def _views_until(self, number: int, end_s: float) -> Iterator[RunView]:
+        """Yield the state of a run now, after each notice or interval, and at the monotonic time `end_s`."""
+        fields: dict[str, Any] = {}
+        revision = ""
+        while True:
+            notices = self._notices
+            changes = self._ask_for_changes(number, revision)
+            fields |= changes.fields
+            revision = changes.revision
+            yield from_mapping(RunView, fields)
+            left_s = end_s - time.monotonic()
+            if left_s <= 0:
+                return
+            with self._news:
+                if notices == self._notices:
+                    self._news.wait(min(changes.interval_s, left_s))
+
+    def _ask_for_changes(self, number: int, revision: str) -> RunChanges:
+        """Return the changes of a run since the answer `revision`, and ask for a notice of the next one."""
+        if self._gets_notices:
+            with self._news:
+                if not self._is_listening:
+                    listen_for_news(self, self._count_notice)
+                    self._is_listening = True
+            try:
+                answer = self.ask("follow-run", number=number, session=self.profile.name, revision=revision)
+                return from_mapping(RunChanges, answer)
+            except CommandError as error:
+                if not isinstance(error.__cause__, ChannelNotFoundError):
+                    raise
+                self._gets_notices = False
+        return RunChanges(asdict(self.view(number)), interval_s=POLL_S)
+
+    def _count_notice(self) -> None:
+        with self._news:
+            self._notices += 1
+            self._news.notify_all()
 
     def get_transfers(self, direction: Literal["arriving", "leaving"]) -> list[TransferProgress]:
         """Return the large payloads that are on their way to or from this user, without asking the hub."""
@@ -142,4 +201,5 @@ def connect(broker: str | None = None, name: str | None = None) -> Iterator[HubC
         actor.start()
         yield client
     finally:
+        client.stop_following()
         actor.stop(CHECK_S)

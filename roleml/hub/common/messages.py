@@ -19,9 +19,13 @@ HUB = "hub"
 HUB_ROLE = RoleInstanceID(HUB, "hub")
 #: The states of a run that has not ended. The others are finished, failed, stopped and refused.
 OPEN = ("queued", "running")
-#: The interval of a site's check-ins with and without a run. The hub's event `changed` shortens the wait.
+#: A site with a run looks for changes of its own state at this interval. Earlier releases check in as often.
 BUSY_S = 1.0
+#: The longest time between a site's check-ins, and between the questions of a user who follows a run.
 IDLE_S = 10.0
+FOLLOW_S = 5.0
+#: The start of `CheckIn.paused` if the broker refuses the machine's new connections.
+LOCKED_OUT = "it cannot log in at the broker"
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
 #: The most bytes of a submission in one answer.
@@ -108,6 +112,8 @@ class CheckIn:
     unaccepted_keys: list[str] | None = None
     #: True if its version says that it can withhold identifiers
     knows_identifiers: bool = False
+    #: that of its last `Orders`; None for a site of an earlier release, which takes no notices or changes
+    revision: str | None = None
 
     @property
     def warning(self) -> str:
@@ -152,6 +158,18 @@ class Assignment:
 
 
 @dataclass(frozen=True)
+class OrderChanges:
+    """The changes of a site's orders, apart from the runs that are sent whole."""
+
+    #: the tokens of all runs that concern the site
+    tokens: list[str] = field(default_factory=list)
+    #: by token: the sites that have entered or left `Assignment.candidates`
+    candidates: dict[str, list[str]] = field(default_factory=dict)
+    #: the new and changed public keys, and None for each removed one
+    keys: dict[str, str | None] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
 class Orders:
     """All runs that concern a site. It ends its part of any other run."""
 
@@ -160,6 +178,10 @@ class Orders:
     refusal: str = ""
     #: the public keys of all sites, unless the site has seen them
     keys: dict[str, str] | None = None
+    #: the name of this answer; empty if the hub sends the site no notices
+    revision: str = ""
+    #: if set, `runs` lacks those that the site has from its last answer: see `apply_changes`
+    changes: OrderChanges | None = None
 
 
 @dataclass(frozen=True)
@@ -202,6 +224,18 @@ class RunView:
 
 
 @dataclass(frozen=True)
+class RunChanges:
+    """The hub's answer to a user who follows a run."""
+
+    #: the fields of the `RunView` that have changed
+    fields: dict[str, Any]
+    #: the name of this answer, for the next question
+    revision: str = ""
+    #: the time after which the user asks again, unless a notice comes earlier
+    interval_s: float = FOLLOW_S
+
+
+@dataclass(frozen=True)
 class DeviceView:
     """A site, as a user sees it."""
 
@@ -217,6 +251,11 @@ class DeviceView:
     unaccepted_keys: list[str] = field(default_factory=list)
     #: see `CheckIn.warning`
     warning: str = ""
+
+    @property
+    def is_locked_out(self) -> bool:
+        """True if the site is paused because the broker refuses its new connections."""
+        return self.detail.startswith(LOCKED_OUT)
 
 
 @dataclass(frozen=True)
@@ -249,6 +288,8 @@ _hints = cache(get_type_hints)
 
 def _convert(hint: Any, value: Any) -> Any:
     """Check a decoded value against a type hint, and build the dataclasses that the hint names."""
+    if type(value) is hint and hint in (str, int, float, bool):  # most values; a hub reads many check-ins
+        return value
     kind = get_origin(hint) or hint
     inner = get_args(hint)
     if kind is Any:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from roleml.core.actor.actor import Actor
+from roleml.core.actor.log_forwarding import tap
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Service
@@ -108,6 +109,12 @@ class Journal(Role):
         return has_effect(CaveatKind.RARE_ROWS_LEFT_OUT) if self._tells_omissions else None
 
     @Service(expand=True)
+    def flush_log(self, _: RoleInstanceID) -> bool:
+        """Send the waiting lines of the actor's log to its subscribers, and return True."""
+        tap.send_now(self.profile.name)
+        return True
+
+    @Service(expand=True)
     def last(self, _: RoleInstanceID, role: str, count: int) -> list[dict[str, Any]]:
         """Return the arguments of the remembered events among the first ``count`` of a role."""
         with self._arrived:
@@ -140,6 +147,11 @@ def add_journal(
 def data_checksums(asker: Role, actors: Iterable[str]) -> dict[str, str]:
     """Ask the journals of these actors for their checksums. Absent sites and earlier versions have none."""
     return _ask_journals(asker, actors, "data-checksum", str)
+
+
+def flush_logs(asker: Role, actors: Collection[str]) -> bool:
+    """Let these actors send the waiting lines of their logs. Return False unless all have confirmed it."""
+    return len(_ask_journals(asker, actors, "flush-log", bool)) == len(actors)
 
 
 def omissions_of(asker: Role, actors: Iterable[str]) -> dict[str, bool]:

@@ -39,7 +39,16 @@ from roleml.hub.execution.failures import FailureWatch
 from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
 from roleml.hub.execution.own_scores import caveats_of_site, keep_own_scores
-from roleml.hub.execution.supervisor import BROKER, DECLARED, END, STOPPED, SUBMISSION, Job
+from roleml.hub.execution.supervisor import (
+    BROKER,
+    DECLARED,
+    END,
+    NO_LOGIN,
+    NO_QUEUES,
+    STOPPED,
+    SUBMISSION,
+    Job,
+)
 from roleml.hub.site_rules.budget import Ledger, Payer
 from roleml.hub.site_rules.caveats import may_tell_omissions
 from roleml.hub.site_rules.censor import Censor
@@ -61,7 +70,13 @@ from roleml.library.models.sent_weights import provide_weights
 from roleml.library.recorder.logs import CHANNEL as LOG_CHANNEL
 from roleml.library.secure import KEYS
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq.errors import describe_outage
+from roleml.messaging.rabbitmq.errors import (
+    PRECONDITION_FAILED,
+    describe_outage,
+    inbox_in_use,
+    may_pass,
+    reply_code,
+)
 from roleml.messaging.transport import wrapped_transports
 from roleml.shared import spool
 from roleml.shared.importing import guard_names
@@ -75,6 +90,8 @@ logger = logging.getLogger("roleml.hub")
 STOP_S = 1.0
 #: The time for the remaining sites to start and connect, once a run goes on without some.
 START_S = 60.0
+#: AMQP's reply code for a missing permission
+ACCESS_REFUSED = 403
 
 
 class _Builder(ActorBuilder):
@@ -344,6 +361,15 @@ def _offer_recorded_events(actor: Actor) -> None:
             in_background(transport.offer, name, METRICS)
 
 
+def _exit_code_for(error: MsgConnectionError) -> int:
+    """Return the exit code that tells the supervisor whether a failure of the broker may pass by itself."""
+    if not may_pass(error):
+        return NO_LOGIN
+    if reply_code(error.__cause__) in (ACCESS_REFUSED, PRECONDITION_FAILED) and not inbox_in_use(error):
+        return NO_QUEUES
+    return NO_BROKER
+
+
 def main(folder: Path) -> NoReturn:
     """Run the job in the folder of a part, report its outcome to the supervisor, and end the process."""
     job = Job.read(folder)
@@ -369,7 +395,7 @@ def main(folder: Path) -> NoReturn:
             reporter.leave(interruption.exit_code)
         except MsgConnectionError as error:
             logger.warning("%s", describe_outage(error))
-            reporter.leave(NO_BROKER)
+            reporter.leave(_exit_code_for(error))
         except Exception as error:  # noqa: BLE001  # the process ends here, and the submitter reads why
             text = describe(error)
             if not leads:

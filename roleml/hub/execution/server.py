@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
+from concurrent.futures import wait
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from roleml.core.actor.actor import Actor, require_written, unwritten
-from roleml.core.actor.log_forwarding import BATCH_EVERY_S
+from roleml.core.actor.log_forwarding import BATCH_EVERY_S, tap
 from roleml.core.logs import logged_warnings
 from roleml.core.role.base import Role
 from roleml.experiments.commands import conduct, conductor_of
@@ -29,6 +30,7 @@ from roleml.hub.execution.journal import (
     data_checksums,
     data_set_names,
     earlier_actors,
+    flush_logs,
     last_entries,
     omissions_of,
     warnings_so_far,
@@ -71,6 +73,8 @@ RECORDER_S = 60.0
 HURRIED_S = 5.0
 #: The time for the last lines of the logs, which actors send in batches.
 LAST_LOGS_S = 1.2 * BATCH_EVERY_S
+#: The interval of the recorder's requests for reports. Metrics and logs arrive as events, without this delay.
+SURVEY_S = 5.0
 #: the roles whose rounds can wait for sites
 _WAITING = (BaseCoordinator, EdgeAggregator)
 
@@ -171,7 +175,7 @@ class Server(ExitStack):
     def record(self, on_progress: OnProgress) -> Recording:
         """Start the recorder, which writes the metrics and logs of all actors into the run's folder."""
         return self.enter_context(
-            Recording("embedded://", self._folder, name=RECORDER, on_progress=on_progress)
+            Recording("embedded://", self._folder, name=RECORDER, on_progress=on_progress, survey_s=SURVEY_S)
         )
 
     def conduct(self, recording: Recording, configs: Mapping[str, Any]) -> None:
@@ -188,9 +192,7 @@ class Server(ExitStack):
         recording.catch_up(hosts, partial(last_entries, conductor))
         self._record_site_facts(recording, first_facts.result())
         outcome = conduct(self._experiment, conductor, roles)
-        logs_due_s = time.monotonic() + LAST_LOGS_S
-        recording.stop_watching()
-        time.sleep(max(0.0, logs_due_s - time.monotonic()))
+        self._await_last_logs(recording, conductor)
         last_reports = in_background(ask_for_reports, configs)
         recording.finish(timeout_s)
         answers = last_reports.result()
@@ -222,6 +224,17 @@ class Server(ExitStack):
             bytes_sent=sent.nbytes + self._assignment.submission_bytes,
             warnings=warnings,
         )
+
+    def _await_last_logs(self, recording: Recording, asker: Role) -> None:
+        """End the surveys, and let all actors send their logs. Sites of earlier releases take their time."""
+        due_s = time.monotonic() + LAST_LOGS_S
+        flushed = in_background(flush_logs, asker, self._assignment.hosts)
+        for name in self._actors:
+            tap.send_now(name)
+        recording.stop_watching()
+        wait([flushed], max(0.0, due_s - time.monotonic()))
+        if not (flushed.done() and flushed.result()):
+            time.sleep(max(0.0, due_s - time.monotonic()))
 
     def participation(self) -> dict[str, Any]:
         """Return `without_update` and `has_all_sites` of `Activity`, after the context has ended."""

@@ -13,9 +13,11 @@ import os
 import shutil
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from pathlib import Path
 
 from roleml.hosting.foreground import NO_BROKER, describe
@@ -23,6 +25,7 @@ from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
 from roleml.hub.common.submission import Packed
+from roleml.hub.execution.login_watch import LoginWatch
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest
@@ -50,6 +53,10 @@ STOPPED = "stopped"
 BROKER = "ROLEML_RUN_BROKER"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
 END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # a user on Windows imports this module too
+#: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
+NO_LOGIN = 77
+NO_QUEUES = 78
+_REFUSALS = {NO_LOGIN: "the broker refuses its connections", NO_QUEUES: "the broker refuses its queues"}
 #: The time for a process to end before it is killed. A server saves its model first.
 STOP_S = 2.0
 SERVER_STOP_S = 20.0
@@ -168,6 +175,11 @@ class Supervisor:
         #: None until the hub has answered
         self._wanted: dict[str, tuple[Assignment, Packed]] | None = None
         self._tidy_at_s = 0.0
+        self.login = LoginWatch(name, broker, record.show_lockout if record else lambda _: None)
+        #: is called, in any thread, when `activities` or `paused` may have changed
+        self.on_change: Callable[[], object] = lambda: None
+        self._last_paused = ""
+        self._has_work = threading.Event()
 
     def require_known_formats(self) -> None:
         """Raise CommandError if the record or a part has a later format. Call this before `tend`.
@@ -183,7 +195,22 @@ class Supervisor:
 
     def want(self, runs: Sequence[tuple[Assignment, Packed]]) -> None:
         """Set the runs to work for, each with its submission. All other parts end."""
+        before = self._wanted or {}
         self._wanted = {assignment.token: (assignment, packed) for assignment, packed in runs}
+        if before.keys() != self._wanted.keys():
+            self._has_work.set()
+
+    def wait_for_work(self, timeout_s: float) -> None:
+        """Wait between two calls of `tend`, until a run comes or goes, or a process ends."""
+        children = [part.child for part in self._parts.values() if part.child is not None]
+        if children:
+            self._children.wait_for(
+                lambda: self._has_work.is_set() or any(each.exit_code is not None for each in children),
+                timeout_s,
+            )
+        else:
+            self._has_work.wait(timeout_s)
+        self._has_work.clear()
 
     def activities(self) -> dict[str, Activity]:
         """Return the last reported state of each run's process, by the run's token."""
@@ -200,7 +227,7 @@ class Supervisor:
 
     def paused(self) -> str:
         """Return the reason why this machine does not work now, or an empty text."""
-        fault = self._fault()
+        fault = self._fault() or self.login.refusal
         if fault:
             return fault
         settings = self._settings()
@@ -217,7 +244,11 @@ class Supervisor:
     def tend(self) -> None:
         """Start processes for the runs of `want`, restart crashed ones, and stop and clean up all others."""
         wanted = self._wanted
+        self.login.tend(is_idle=not self._parts)
         paused = self.paused()
+        if paused != self._last_paused:
+            self._last_paused = paused
+            self.on_change()
         now = time.monotonic()
         if wanted is None:
             return
@@ -233,6 +264,7 @@ class Supervisor:
                     if part.activity.failure and not part.activity.error:
                         self._record_bytes(part, part.counted, f"in every round: {part.activity.failure}")
                     logger.info("run %d has ended here", part.assignment.number)
+                    self.on_change()
             elif part.child.exit_code is not None:
                 self._handle_exit(part, part.child.exit_code, now)
             elif part.kill_at_s is not None:
@@ -248,7 +280,7 @@ class Supervisor:
                     if part.child is None and part.activity.state == "starting" and now >= part.start_at_s:
                         part.assignment = assignment
                         self._start_process(part, packed)
-        if now >= self._tidy_at_s:
+        if now >= self._tidy_at_s and not self.login.refusal:
             self._remove_ended_parts({*wanted, *self._parts})
 
     def close(self) -> None:
@@ -310,7 +342,7 @@ class Supervisor:
             part.child = self._children.run(
                 f"run {run.number}",
                 [sys.executable, "-m", "roleml.hub.execution.process", str(folder)],
-                output=(part.read_reports, part.log_output),
+                output=(partial(self._read_reports, part), part.log_output),
                 environment=environment,
                 folder=str(folder),
             )
@@ -320,12 +352,19 @@ class Supervisor:
         else:
             logger.info("run %d of %s has the process %d", run.number, run.owner, part.child.pid)
 
+    def _read_reports(self, part: _Part, data: bytes) -> None:
+        part.read_reports(data)
+        self.on_change()
+
     def _handle_exit(self, part: _Part, code: int, now: float) -> None:
         """Record the end of a process, and decide whether to restart it or to fail the run here.
 
-        A full disk or a lost broker does not count as a crash.
+        A full disk or a lost broker does not count as a crash. A refused login does, until a trial login
+        confirms it and so pauses the machine.
         """
         part.kill()
+        if code == NO_LOGIN:
+            self.login.check()
         nbytes = part.activity.nbytes
         excused = part.kill_at_s is not None or code == NO_BROKER or self.paused()
         state = part.activity.state
@@ -339,11 +378,14 @@ class Supervisor:
             )
             if part.crashes >= MOST_CRASHES:
                 how = signal_name(code) if code < 0 else f"exit code {code}"
+                how = _REFUSALS.get(code, how)
                 part.activity = Activity("failed", f"its process died {MOST_CRASHES} times ({how})")
         self._record_bytes(part, nbytes, part.activity.error)
         part.child = None
         part.kill_at_s = None
         part.start_at_s = now + RESTART_S
+        self._has_work.set()
+        self.on_change()
 
     def _start_last_server(self, folder: Path) -> bool:
         """Start a server that only saves the best model, for a run that was stopped while it had no server.

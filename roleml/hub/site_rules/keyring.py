@@ -1,7 +1,7 @@
 """The signing keys that sites make themselves, and whose public halves the hub passes on.
 
-A site accepts the first key of each of its `sites`. Any other key needs the consent of its owner. The hub
-could forge first keys, so the owners compare the fingerprint of all keys on another way.
+A site accepts the first key of each of its `sites`, until its owner has confirmed a fingerprint. Any other
+key needs her consent. The hub could forge first keys, so the owners compare the fingerprint on another way.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.secure import KEYS
 from roleml.shared.replacing import replace_text
+from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -29,9 +30,16 @@ logger = logging.getLogger("roleml.hub")
 KEY_LINE = re.compile(r"[\w-]+:[0-9a-f]{64}")
 #: The file with the names of all sites of which a key was ever accepted.
 _MET = "met.txt"
+#: The file of `write_public`, which the owner's commands read without the package cryptography.
+_PUBLIC = "public.txt"
 #: The site writes a `KeyChange` to the first file. The owner answers with its fingerprint in the second.
 _CHANGE = "change.json"
 _CONSENT = "consent.txt"
+#: The files with the last fingerprint that the owner has confirmed, and with the `sites` without a key.
+_CONFIRMED = "confirmed.txt"
+_MISSING = "missing.txt"
+#: the most names of sites in a sentence
+_MOST_NAMES = 30
 
 
 def fingerprint(keys: Mapping[str, str]) -> str:
@@ -50,6 +58,54 @@ class KeyChange:
     fingerprint: str
 
 
+@dataclass(frozen=True)
+class KeysInUse:
+    """The keys that a site has accepted, as its owner sees them."""
+
+    sites: list[str]
+    fingerprint: str
+    #: the sites of the invitation that have never had a key
+    missing: list[str]
+    #: True if the owner has confirmed this fingerprint
+    is_confirmed: bool
+
+    @property
+    def site_names(self) -> str:
+        """The names of the sites, of which a long list has only the first ones."""
+        return some_of(self.sites, _MOST_NAMES)
+
+    def describe_trust(self) -> list[str]:
+        """Return sentences that say how far the owner relies on the hub."""
+        if self.is_confirmed:
+            lines = ["You have confirmed it, so each further key needs your consent."]
+            consequence = ""
+        else:
+            lines = ["Compare it with the other sites, for example by phone. Until then, you trust the hub."]
+            consequence = " Unless you confirm the fingerprint, you still trust the hub for each missing key."
+        if self.missing:
+            lines.append(f"Not joined yet: {some_of(self.missing, _MOST_NAMES)}.{consequence}")
+        return lines
+
+    def describe(self, device_folder: Path) -> list[str]:
+        """Return lines with the fingerprint, its meaning, and the command that confirms it."""
+        lines = [f"the keys of {self.site_names} have the fingerprint {self.fingerprint}."]
+        lines += self.describe_trust()
+        if not self.is_confirmed:
+            lines.append(f"To confirm it: roleml runs {device_folder} --accept-keys {self.fingerprint}")
+        return lines
+
+
+def keys_in_use(device_folder: Path) -> KeysInUse | None:
+    """Return the accepted keys of the site with this folder, or None if it has none."""
+    folder = device_folder / OWN_KEYS
+    keys = dict(line.split(":") for line in KEY_LINE.findall(_read_if_present(folder / _PUBLIC)))
+    if not keys:
+        return None
+    current = fingerprint(keys)
+    missing = _read_if_present(folder / _MISSING).split()
+    return KeysInUse(sorted(keys), current, missing, current == _read_if_present(folder / _CONFIRMED))
+
+
 def pending_key_change(device_folder: Path) -> KeyChange | None:
     """Return the change of keys to which the owner of a site has yet to consent, if there is one."""
     file = device_folder / OWN_KEYS / _CHANGE
@@ -57,29 +113,38 @@ def pending_key_change(device_folder: Path) -> KeyChange | None:
         change = from_mapping(KeyChange, checked_content(json.loads(file.read_bytes()), file))
     except (FileNotFoundError, ValueError, TypeError):  # the site writes a damaged file again at its start
         return None
-    if _read_consent(file.parent) == change.fingerprint:
+    if _read_if_present(file.parent / _CONSENT) == change.fingerprint:
         return None
     return change
 
 
 def consent_to_keys(device_folder: Path, confirmed_fingerprint: str) -> KeyChange:
-    """Let a site accept the pending change of keys. Raises CommandError if it has another fingerprint."""
+    """Let a site accept the pending change of keys, or confirm those in use: the summary is then empty.
+
+    Afterwards, each further key needs consent. Raises CommandError if neither has this fingerprint.
+    """
+    given = confirmed_fingerprint.strip().lower()
     change = pending_key_change(device_folder)
-    if change is None:
+    if change is not None and given == change.fingerprint:
+        replace_text(device_folder / OWN_KEYS / _CONSENT, given)
+        return change
+    in_use = keys_in_use(device_folder)
+    if in_use is not None and given == in_use.fingerprint:
+        replace_text(device_folder / OWN_KEYS / _CONFIRMED, given)
+        return KeyChange("", given)
+    expected = change or in_use
+    if expected is None:
         raise CommandError(f"no keys wait for your consent at the site in {device_folder}")
-    if confirmed_fingerprint.strip().lower() != change.fingerprint:
-        raise CommandError(
-            f"the keys that the hub has passed on have another fingerprint, {change.fingerprint}; "
-            "nothing was accepted. Compare it with the other sites again"
-        )
-    replace_text(device_folder / OWN_KEYS / _CONSENT, change.fingerprint)
-    return change
+    raise CommandError(
+        f"the keys that the hub has passed on have another fingerprint, {expected.fingerprint}; "
+        "nothing was accepted. Compare it with the other sites again"
+    )
 
 
-def _read_consent(keys_folder: Path) -> str:
-    """Return the fingerprint to which the owner has consented, or an empty text."""
+def _read_if_present(file: Path) -> str:
+    """Return the text of a file, or an empty text if it does not exist."""
     try:
-        return (keys_folder / _CONSENT).read_text(encoding="utf-8", errors="replace")
+        return file.read_text(encoding="utf-8", errors="replace")
     except FileNotFoundError:
         return ""
 
@@ -97,10 +162,13 @@ class Keyring:
         self._accepted: dict[str, str] = {}
         self._met: set[str] = set()
         #: the keys that the hub has passed on, and their fingerprint; None until it has
-        self._offered: dict[str, str] | None = None
+        self._offered: Mapping[str, str] | None = None
         self._seen = ""
         #: the sites whose offered keys are not accepted
         self._doubted: set[str] = set()
+        #: the inputs of the last decision about the offer, and the keys that the log has shown last
+        self._decided: object = None
+        self._shown: KeysInUse | None = None
 
     def open(self, settings: DeviceSettings) -> None:
         """Read the keys, after making the site's own if it has none. Raises CommandError and OSError."""
@@ -134,7 +202,7 @@ class Keyring:
         try:
             self.open(settings)
         except (CommandError, OSError) as error:  # 'sites' was added after the start
-            self._log_if_new(logging.WARNING, str(error))
+            self._warn_if_new(str(error))
         if settings.sites:
             return {"key": self._own, "keys_seen": self._seen, "unaccepted_keys": sorted(self._doubted)}
         return {}
@@ -144,27 +212,48 @@ class Keyring:
 
         None means that the offer is unchanged. Return True if the set of unaccepted keys has changed.
         """
-        if offered is not None:
+        if offered is not None and offered is not self._offered:
             self._seen = fingerprint(offered)
-            self._offered = {
-                name: key for name, key in offered.items() if KEY_LINE.fullmatch(f"{name}:{key}")
-            }
+            self._offered = offered
         before = self._doubted
-        self._doubted = set()
-        if settings.sites and self._own and self._offered is not None:
-            wanted = self._offered | {str(settings.name): self._own}
-            first = {name: wanted[name] for name in wanted.keys() & set(settings.sites) - self._met}
-            try:
-                if fingerprint(wanted) in (settings.accept_keys, _read_consent(self._folder)):
-                    self._store_accepted(wanted)
-                    (self._folder / _CONSENT).unlink(missing_ok=True)  # it cannot bring old keys back later
-                else:
-                    self._store_accepted(self._accepted | first)
-                self._report_to_owner(settings, wanted)
-            except OSError as error:
-                self._log_if_new(logging.WARNING, f"the keys of the other sites cannot be stored: {error}")
-            self._doubted = {name for name, key in wanted.items() if self._accepted.get(name) != key}
+        if not (settings.sites and self._own and self._offered is not None):
+            self._decided = None
+            self._doubted = set()
+            return bool(before)
+        try:
+            consent = _read_if_present(self._folder / _CONSENT)
+            confirmed = _read_if_present(self._folder / _CONFIRMED)
+            inputs = (self._seen, settings.sites, settings.accept_keys, consent, confirmed)
+            if inputs == self._decided:
+                return False
+            self._decided = None
+            self._accept_allowed(settings, consent, confirmed)
+            self._decided = inputs
+        except OSError as error:
+            self._warn_if_new(f"the keys of the other sites cannot be stored: {error}")
+        self._doubted = {name for name, _ in self._wanted_keys(settings).items() - self._accepted.items()}
         return before != self._doubted
+
+    def _wanted_keys(self, settings: DeviceSettings) -> dict[str, str]:
+        """Return the well-formed keys of the offer, with the site's true key."""
+        offered = self._offered or {}
+        valid = {name: key for name, key in offered.items() if KEY_LINE.fullmatch(f"{name}:{key}")}
+        return valid | {str(settings.name): self._own}
+
+    def _accept_allowed(self, settings: DeviceSettings, consent: str, confirmed: str) -> None:
+        """Store the offered keys that the owner allows, given the fingerprints in her two files."""
+        wanted = self._wanted_keys(settings)
+        if fingerprint(wanted) in (settings.accept_keys, consent):
+            replace_text(self._folder / _CONFIRMED, fingerprint(wanted))
+            self._store_accepted(wanted)
+            (self._folder / _CONSENT).unlink(missing_ok=True)  # it cannot bring old keys back later
+        elif settings.accept_keys == fingerprint(self._accepted):
+            replace_text(self._folder / _CONFIRMED, fingerprint(self._accepted))
+        elif not (confirmed or consent):
+            first = {name: wanted[name] for name in wanted.keys() & set(settings.sites) - self._met}
+            self._store_accepted(self._accepted | first)
+        self._report_keys_in_use(settings, wanted)
+        self._report_change(settings, wanted)
 
     def refusal(self, devices: Iterable[str]) -> str:
         """Return the reason why the site takes no part in a run with these sites, or an empty text."""
@@ -180,8 +269,18 @@ class Keyring:
             self._accepted = keys
             self._met = {*self._met, *keys}
 
-    def _report_to_owner(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
-        """Log the fingerprint of the offered keys `wanted`. If they need consent, store a `KeyChange`."""
+    def _report_keys_in_use(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
+        """Log the fingerprint of the accepted keys if it is new, and store the sites that have not joined."""
+        missing = "\n".join(sorted(set(settings.sites) - self._met - wanted.keys()))
+        if missing != _read_if_present(self._folder / _MISSING):
+            replace_text(self._folder / _MISSING, missing, durable=False)
+        in_use = keys_in_use(settings.own_folder)
+        if in_use is not None and in_use != self._shown:
+            self._shown = in_use
+            logger.info("%s", " ".join(in_use.describe(settings.own_folder)))
+
+    def _report_change(self, settings: DeviceSettings, wanted: Mapping[str, str]) -> None:
+        """If the offered keys `wanted` need consent, log their fingerprint, and store a `KeyChange`."""
         accepted = self._accepted
         changes = {
             "changed": [name for name in wanted if accepted.get(name, wanted[name]) != wanted[name]],
@@ -198,22 +297,14 @@ class Keyring:
             )
             if text != self._last_logged:
                 replace_text(self._folder / _CHANGE, json.dumps(asdict(change)))
-            self._log_if_new(logging.WARNING, text)
+            self._warn_if_new(text)
             return
         (self._folder / _CHANGE).unlink(missing_ok=True)
-        missing = set(settings.sites) - self._met
-        if missing:
-            text = f"the fingerprint of all keys waits for {_join_sorted(missing)} to join"
-        else:
-            text = (
-                f"the keys of {_join_sorted(accepted)} have the fingerprint {fingerprint(accepted)}. "
-                "Compare it with the other sites, for example by phone. Until then, you trust the hub"
-            )
-        self._log_if_new(logging.INFO, text)
+        self._last_logged = ""
 
-    def _log_if_new(self, level: int, text: str) -> None:
+    def _warn_if_new(self, text: str) -> None:
         if text != self._last_logged:
-            logger.log(level, "%s", text)
+            logger.warning("%s", text)
         self._last_logged = text
 
 

@@ -43,6 +43,7 @@ _DENIALS = {
 _STATES = {"asked": "waiting", "began": "running"}
 #: The text about a transfer changes within this time, unless the site was killed.
 _TRANSFER_VALID_S = 90.0
+_LOCKOUT = "lockout.txt"
 
 
 @dataclass(frozen=True)
@@ -127,12 +128,19 @@ class SiteRecord(Record):
             ]
 
     def faults(self) -> list[str]:
-        """Return the faults of the record, and that of the ledger, from which the spent epsilons come."""
+        """Return the faults of the record, of the ledger with the spent epsilons, and of the site's login."""
+        faults = list(super().faults())
         try:
             Ledger(self.folder).charges()
         except ValueError as error:
-            return [*super().faults(), f"the site's spent epsilon is not known, since {error}"]
-        return super().faults()
+            faults.append(f"the site's spent epsilon is not known, since {error}")
+        with suppress(OSError):
+            faults.append((self.folder / _LOCKOUT).read_text(encoding="utf-8", errors="replace"))
+        return faults
+
+    def show_lockout(self, text: str) -> None:
+        """Tell the owner's commands why the broker refuses the site's login. An empty text ends that."""
+        _write_or_remove(self.folder / _LOCKOUT, text)
 
     def files_of(self, run: SiteRun) -> Path:
         """Return the folder with a copy of the run's configuration, and of its signed code."""
@@ -140,13 +148,7 @@ class SiteRecord(Record):
 
     def show_transfer(self, number: int, text: str) -> None:
         """Tell the owner's commands the progress of a run's transfer. An empty text ends it."""
-        file = self._transfer_file(number)
-        with suppress(OSError):  # the run does not depend on it
-            if text:
-                file.parent.mkdir(parents=True, exist_ok=True)
-                replace_text(file, text, durable=False)
-            else:
-                file.unlink(missing_ok=True)
+        _write_or_remove(self._transfer_file(number), text)
 
     def transfer_of(self, run: SiteRun) -> str:
         """Return the progress of a run's current transfer, or an empty text."""
@@ -364,6 +366,16 @@ class SiteRecord(Record):
         self._parts: dict[str, tuple[int, str, str]] = {}
         #: the number of different runs with each number
         self._uses = Counter[int]()
+
+
+def _write_or_remove(file: Path, text: str) -> None:
+    """Write a text for the owner's commands, or remove its file if it is empty. No run depends on it."""
+    with suppress(OSError):
+        if text:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            replace_text(file, text, durable=False)
+        else:
+            file.unlink(missing_ok=True)
 
 
 def _start_id(run: Assignment) -> str:

@@ -6,7 +6,7 @@ from html import escape
 from importlib.util import decode_source
 from pathlib import Path
 
-from roleml.hub.site_rules.keyring import KeyChange, pending_key_change
+from roleml.hub.site_rules.keyring import KeyChange, KeysInUse, keys_in_use, pending_key_change
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.ui.layout import (
     ALL_RUNS,
@@ -57,6 +57,9 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
         page += note("Use the filter to find earlier runs.")
     if not runs:
         page += note("No run has been offered to this site yet.")
+    in_use = keys_in_use(record.folder)
+    if in_use is not None:
+        page += _keys_in_use_card(in_use)
     return page
 
 
@@ -112,6 +115,18 @@ def _numbered_source(file: Path) -> str:
     except (SyntaxError, ValueError, LookupError):
         return f"This file of {size(file.stat().st_size)} is not text. It may be code that you cannot read."
     return "\n".join(f"{number:4}  {line}" for number, line in enumerate(text.rstrip("\n").split("\n"), 1))
+
+
+def _keys_in_use_card(keys: KeysInUse) -> str:
+    """Return the HTML with the fingerprint of the accepted keys, and a button until it is confirmed."""
+    button = "" if keys.is_confirmed else '<button class="button approve">Confirm</button>'
+    return (
+        '<h2>Keys in use</h2><div class="card">'
+        + labelled_list([("sites", keys.site_names), ("fingerprint", keys.fingerprint)])
+        + f'<form class="row" method="post" action="keys?fingerprint={keys.fingerprint}">'
+        + note(" ".join(keys.describe_trust()))
+        + f"{button}</form></div>"
+    )
 
 
 def _key_change_card(change: KeyChange) -> str:

@@ -58,6 +58,7 @@ class Record:
         on_progress: called with the progress up to four times per second, in a thread of the record. A slow
             function is called less often. :meth:`finish` calls it once more.
         on_entry: called with each entry after it was written, in any thread. It must not raise errors.
+        survey_s: the least interval between surveys of the actors, if it is to be longer than a second.
 
     Raises:
         OSError: on entry, the folder cannot be written.
@@ -70,7 +71,9 @@ class Record:
         *,
         on_progress: OnProgress | None = None,
         on_entry: Callable[[Entry], object] | None = None,
+        survey_s: float = 0.0,
     ) -> None:
+        self._survey_s = survey_s
         self.folder = folder and folder.absolute()  # an actor may change the working directory
         self.tracker = Tracker()
         self.on_progress = on_progress
@@ -236,7 +239,8 @@ class Record:
         surveyed_s, costs_s = time.monotonic(), (0.0, 0.0)
         # The smaller of two costs counts: a single one may include imports or the garbage collector.
         while not self._ended.wait(max(SHOW_S, min(costs_s) / SHOW_SHARE)):
-            if time.monotonic() - surveyed_s >= max(SURVEY_S, SURVEY_EACH_S * max(actors, len(self.reports))):
+            interval_s = max(SURVEY_S, self._survey_s, SURVEY_EACH_S * max(actors, len(self.reports)))
+            if time.monotonic() - surveyed_s >= interval_s:
                 survey()
                 surveyed_s = time.monotonic()
             if self.on_progress is not None:

@@ -54,7 +54,7 @@ class Recording:
 
     If entries are missing at the end, the log and the folder say so: see `gaps_of`. Entries from before
     the first :meth:`follow` count as missing with ``from_start``, and if they were logged after an earlier
-    recording in the folder. For ``folder``, ``on_progress`` and ``on_entry``, see `Record`.
+    recording in the folder. For ``folder``, ``on_progress``, ``on_entry`` and ``survey_s``, see `Record`.
 
     Raises:
         MsgConnectionError: the broker cannot be used, or has an actor with this ``name`` already.
@@ -71,9 +71,10 @@ class Recording:
         from_start: bool = False,
         on_progress: OnProgress | None = None,
         on_entry: Callable[[Entry], object] | None = None,
+        survey_s: float = 0.0,
     ) -> None:
         self.folder = folder
-        self._record = Record(folder, formats, on_progress=on_progress, on_entry=on_entry)
+        self._record = Record(folder, formats, on_progress=on_progress, on_entry=on_entry, survey_s=survey_s)
         self.actor = BaseActor(Context.build(ActorProfile(name or f"recorder-{os.getpid()}")), broker=broker)
         self._lock = threading.RLock()  # held while actors are asked for reports
         self._begun = False

@@ -19,7 +19,7 @@ from roleml.hub.at_site import program as standing
 from roleml.hub.at_site.device import Device
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import user_login
-from roleml.hub.common.messages import Assignment, CheckIn
+from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.submission import Study, Submission, _encode
 from roleml.hub.execution.supervisor import Supervisor
@@ -133,12 +133,12 @@ def test_files_with_the_number_1_and_without_a_number_have_the_same_meaning(numb
     write("record", json.dumps({**number, "event": "ended", "number": 3}) + "\n")
     assert Record(Path("record")).lines() == [Line("ended", 3)]
     write("keys.json", json.dumps({**number, "north": "a" * 64}))
-    assert KeyDirectory(Path("keys.json")).news_for(CheckIn(key="a"), HubSettings()) == {"north": "a" * 64}
+    assert KeyDirectory(Path("keys.json")).offer(HubSettings())[0] == {"north": "a" * 64}
 
 
 def test_a_device_may_have_the_name_format() -> None:
     KeyDirectory(Path("keys.json")).record("format", "1" * 64)
-    assert KeyDirectory(Path("keys.json")).news_for(CheckIn(key="a"), HubSettings()) == {"format": "1" * 64}
+    assert KeyDirectory(Path("keys.json")).offer(HubSettings())[0] == {"format": "1" * 64}
 
 
 def test_a_budget_of_a_later_format_is_not_unspent(capsys: pytest.CaptureFixture[str]) -> None:

@@ -79,10 +79,10 @@ def running(server: Activity, north: Activity, paused: str = "") -> tuple[Schedu
     [
         (Activity(), "starting", False),
         (Activity("running"), "working", False),
-        (Activity("running", handler="a.b", for_s=9, usual_s=8), "working for 9 s", False),
+        (Activity("running", handler="a.b", for_s=9, usual_s=8), "working for 14 s", False),
         (Activity("running", handler="a.b", for_s=900, usual_s=8), "working for 15 min, usually 8 s", False),
         (Activity("running", idle_s=60), "seems to hang: its process has been idle for 60 s", True),
-        (Activity("running", handler="a.b", usual_s=40, idle_s=79), "working for 0 s", False),
+        (Activity("running", handler="a.b", usual_s=40, idle_s=79), "working for 5 s", False),
         (Activity("running", "", [], "a.b", 0, 40, 80), "seems to hang: a.b has been idle for 80 s", True),
     ],
 )

@@ -43,7 +43,7 @@ class Sites:
         told = CheckIn(**ring.check_in_fields(settings))
         self.directory.record(name, told.key)
         self.caplog.clear()
-        ring.update(settings, self.directory.news_for(told, self.hub))
+        ring.update(settings, self.directory.offer(self.hub)[0])
         return "".join(self.caplog.messages[-1:])
 
     def reinstall(self, name: str) -> str:
@@ -59,7 +59,7 @@ class Sites:
 def sites(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Sites:
     caplog.set_level(logging.INFO, "roleml.hub")
     found = Sites(tmp_path, caplog)
-    assert found.check_in("north") == "the fingerprint of all keys waits for south to join"
+    assert "Not joined yet: south" in found.check_in("north")
     found.printed = [printed(found.check_in(name)) for name in ("south", "north")]
     return found
 

@@ -1,0 +1,52 @@
+"""The difference between two `Orders` of a site: the hub sends it, and the site restores the whole orders."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from roleml.hub.common.messages import Assignment, OrderChanges, Orders
+
+
+def is_same_assignment(first: Assignment, second: Assignment) -> bool:
+    """Compare all fields, including those that `==` ignores because they restart no process."""
+    return vars(first) == vars(second)
+
+
+def encode_changes(known: Orders, current: Orders) -> Orders:
+    """Return the part of the `current` orders that a site with the `known` ones lacks. Both are whole."""
+    known_runs = {run.token: run for run in known.runs}
+    changes = OrderChanges([run.token for run in current.runs])
+    runs = []
+    for run in current.runs:
+        before = known_runs.get(run.token)
+        if before is not None and before.candidates and run.candidates:
+            if before.candidates is not run.candidates:
+                changes.candidates[run.token] = sorted({*before.candidates} ^ {*run.candidates})
+            before = replace(before, candidates=run.candidates)
+        if before is None or not is_same_assignment(before, run):
+            runs.append(run)
+    if known.keys is None or current.keys is None:
+        return replace(current, runs=runs, changes=changes)
+    if known.keys is not current.keys:
+        changes.keys.update(current.keys.items() - known.keys.items())
+        changes.keys.update(dict.fromkeys(known.keys.keys() - current.keys.keys()))
+    return replace(current, runs=runs, keys=None, changes=changes)
+
+
+def apply_changes(known: Orders, answer: Orders) -> Orders:
+    """Return the whole orders after an answer of the hub. Unchanged keys remain the same object."""
+    keys = known.keys if answer.keys is None else answer.keys
+    changes = answer.changes
+    if changes is None:
+        return replace(answer, keys=keys)
+    runs = {}
+    for run in known.runs:
+        runs[run.token] = run
+        if changes.candidates.get(run.token):
+            candidates = {*(run.candidates or ())} ^ {*changes.candidates[run.token]}
+            runs[run.token] = replace(run, candidates=sorted(candidates))
+    runs |= {run.token: run for run in answer.runs}
+    if changes.keys:
+        keys = {name: key for name, key in {**(keys or {}), **changes.keys}.items() if key is not None}
+    current_runs = [runs[token] for token in changes.tokens if token in runs]
+    return replace(answer, runs=current_runs, keys=keys, changes=None)
