@@ -39,6 +39,7 @@ from roleml.hub.execution.failures import FailureWatch
 from roleml.hub.execution.journal import JOURNAL, add_journal, used_data_sets
 from roleml.hub.execution.network import Network
 from roleml.hub.execution.own_scores import caveats_of_site, keep_own_scores
+from roleml.hub.execution.personal_model import keep_personal_model, personal_model_folder
 from roleml.hub.execution.supervisor import (
     BROKER,
     DECLARED,
@@ -235,6 +236,8 @@ class RunProcess:
             tells_omissions=self._tells_omissions,
         )
         keep_own_scores(actor.roles.values(), self._job.assignment, self._folder.parent.parent)
+        model_folder = personal_model_folder(self._folder.parent.parent, self._job.assignment.number)
+        keep_personal_model(roles.values(), model_folder, self._study.config, self._study.short)
         if checksum() and checksum.has_changed:
             logger.warning("the data differ from those with which this run began")
             self._reporter.update(data_changed=True)

@@ -70,7 +70,7 @@ class FedBN(Algorithm):
             if self.local_covers_layers:
                 layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in names))
                 text += f": the trained layers are {some_of(layers, 12)}"
-                text += did_you_mean(str(unmatched[0]), layers)
+                text += did_you_mean(str(unmatched[0]), layers, list_all_up_to=0)
                 if len(unmatched) == len(matches):
                     raise ValueError(text)
             else:

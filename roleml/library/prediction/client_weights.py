@@ -49,7 +49,7 @@ def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> 
     if actor not in actors.values():
         raise ValueError(
             f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}"
-            f"{did_you_mean(client, actors)}"
+            f"{did_you_mean(client, actors, list_all_up_to=0)}"
         )
     with np.load(file) as arrays:
         return {key.partition("/")[2]: arrays[key] for key in arrays.files if key.startswith(f"{actor}/")}
