@@ -344,6 +344,16 @@ class ElasticPool:
 
 _pool = ElasticPool(grow_after_s=GROW_AFTER_S)
 call_in_forks(_pool.forget_threads)
+_get_ident_at_import = threading.get_ident
+
+
+def require_unchanged_threads() -> None:
+    """Raise RuntimeError if gevent has replaced Python's threads after the pool and its locks were made."""
+    if threading.get_ident is not _get_ident_at_import:
+        raise RuntimeError(
+            "Python's threads were replaced after RoleML was imported; call gevent's patch_all() first, or "
+            "start RoleML with `python -m gevent.monkey --module roleml`"
+        )
 
 
 def shared_pool() -> ElasticPool:

@@ -156,16 +156,25 @@ def test_a_child_in_a_simulation_gets_an_answer_or_an_error(tmp_path, options, s
     assert ("reaches only its own copy" in text) == (outcome != REFUSAL)
 
 
-@pytest.mark.parametrize("first_module", ["green", "roleml"])
-def test_an_actor_serves_under_gevent(probe, broker_url, tmp_path, first_module):
+@pytest.fixture
+def green_folder(tmp_path):
+    """A folder with an actor whose module calls gevent's `patch_all`."""
     (tmp_path / "green.py").write_text(
-        "from gevent import monkey\nmonkey.patch_all()\n"
-        "from tests.forking_roles import Buffer\n"
-        "import runpy\nif __name__ == '__main__': runpy.run_module('roleml', run_name='__main__')"
+        "from tests.forking_roles import Buffer, Parent\nfrom gevent import monkey\nmonkey.patch_all()"
     )
-    roles = {"buffer": "green.Buffer", "parent": "tests.forking_roles.Parent"}
-    (tmp_path / "edge.json").write_text(json.dumps({"name": "edge", "roles": roles}))
-    with Program(tmp_path, first_module, "run", "edge.json", ROLEML_BROKER=broker_url) as program:
+    (tmp_path / "edge.yaml").write_text("{name: edge, roles: {buffer: green.Buffer, parent: green.Parent}}")
+    return tmp_path
+
+
+def test_a_late_patch_of_gevent_is_refused(broker_url, green_folder):
+    code, text = run_program(green_folder, "roleml", "run", "edge.yaml", ROLEML_BROKER=broker_url)
+    assert code == 1
+    assert "python -m gevent.monkey --module roleml" in " ".join(text.split())
+
+
+def test_an_actor_serves_under_gevent(probe, broker_url, green_folder):
+    command = ["gevent.monkey", "--module", "roleml"]
+    with Program(green_folder, *command, "run", "edge.yaml", ROLEML_BROKER=broker_url) as program:
         program.line_with("in service")
         assert probe.call(at("edge/buffer"), "take") == 1
         large = bytes(3_000_000)

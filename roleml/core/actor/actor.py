@@ -37,6 +37,7 @@ from roleml.messaging.stats import Sent
 from roleml.messaging.transport import Absence, Presence
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
+from roleml.shared.executors import require_unchanged_threads
 from roleml.shared.forks import renew_locks, reset_in_forks
 from roleml.shared.suggestions import did_you_mean
 
@@ -101,6 +102,7 @@ class BaseActor:
         checkpoint: str | os.PathLike[str] | None = None,
         resume: bool = False,
     ) -> None:
+        require_unchanged_threads()
         check_name("actor", owner_of(context.profile.name))
         self.ctx = context
         self.logger = logging.getLogger("roleml.actor")
