@@ -15,6 +15,7 @@ from typing import Any
 
 from roleml.core.logs import Sink, active_actor, frames_of, let_pass
 from roleml.shared.clock import shared_clock
+from roleml.shared.forks import renew_locks, reset_in_forks
 from roleml.shared.tracebacks import with_frames
 
 #: Limits for forwarded records: per second, and in a burst after silence.
@@ -85,6 +86,12 @@ class _Tap(Sink):
     def __init__(self) -> None:
         super().__init__()
         self._buffers: dict[str, LogBuffer] = {}
+        reset_in_forks(self, _Tap.reset_after_fork)
+
+    def reset_after_fork(self) -> None:
+        """Forward nothing for the parent's actors. Their console and their files still get the records."""
+        renew_locks(*self._buffers.values())
+        self._buffers.clear()
 
     def emit(self, record: logging.LogRecord) -> None:
         if not is_forwarded(record):
