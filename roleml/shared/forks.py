@@ -13,6 +13,7 @@ A child has a copy of each object, and shares each open file, but it has only th
 
 from __future__ import annotations
 
+import gc
 import logging
 import mmap
 import os
@@ -145,6 +146,8 @@ def _reset_child() -> None:
     global _warnings_of_children, _warnings_of_siblings
     _warnings_of_siblings = _warnings_of_children
     _warnings_of_children = None
+    was_collecting = gc.isenabled()
+    gc.disable()  # a finalizer might need a lock that is not renewed yet
     try:
         for number in _signals:
             while isinstance(handler := signal.getsignal(number), _ParentHandler):
@@ -157,6 +160,8 @@ def _reset_child() -> None:
             for owner in list(owners.values()):
                 reset(owner)
     finally:
+        if was_collecting:
+            gc.enable()
         _unblock_signals()
 
 
