@@ -60,9 +60,9 @@ def register(actions: Any) -> None:
     parser = actions.add_parser("up", help="start a RabbitMQ, private or for sites", description=UP)
     add = parser.add_argument
     add("--host", type=parse_host, metavar="NAME",
-        help="serve other machines with TLS; they reach this one at this name or address")  # fmt: skip
+        help="name or address under which to serve other machines, with TLS")  # fmt: skip
     add("--port", type=at_least(1), metavar="N",
-        help=f"port for actors (default: {DEFAULT_PORT}; with --host, the last one or {TLS_PORT})")  # fmt: skip
+        help=f"port for actors (default: {DEFAULT_PORT}; with --host, as before or {TLS_PORT})")  # fmt: skip
     add("--management", action="store_true",
         help=f"enable the management pages, at the port plus {MANAGEMENT_OFFSET}")  # fmt: skip
     add("--nodes", type=at_least(1), default=1, metavar="N",

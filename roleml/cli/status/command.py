@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Any
 from roleml.cli.command import at_least, positive
 from roleml.cli.hub.user import connected
 from roleml.cli.launch import add_expected, add_surveying
-from roleml.cli.status.invitation import chosen_invitation, overview_for, url_or_invitation
+from roleml.cli.status.invitation import (
+    chosen_invitation,
+    overview_for,
+    url_or_invitation,
+    warn_about_certificates,
+)
 from roleml.cli.surveying import expected_actors, surveying, surveyor_of
 from roleml.hosting.foreground import telling
 from roleml.shared.interruptions import Interruption
@@ -80,7 +85,7 @@ def run_status(arguments: argparse.Namespace) -> int:
 
     invitation = chosen_invitation(arguments)
     if invitation:
-        return _print_hub(overview_for(invitation, arguments.name), arguments)
+        return _print_hub(overview_for(invitation, arguments.name), arguments, invitation)
     try:
         with surveying(arguments) as surveyor:
             survey = surveyor.look(arguments.timeout)
@@ -90,7 +95,7 @@ def run_status(arguments: argparse.Namespace) -> int:
     except (MsgConnectionError, CommandError):  # the users of a hub need no right to survey the broker
         if arguments.config is not None or (overview := _overview(arguments)) is None:
             raise
-        return _print_hub(overview, arguments)
+        return _print_hub(overview, arguments, arguments.broker)
     if arguments.json:
         actors = asdict(survey)["actors"]
         for actor in actors.values():
@@ -108,8 +113,8 @@ def run_status(arguments: argparse.Namespace) -> int:
     return 1 if arguments.strict and troubled else 0
 
 
-def _print_hub(overview: Overview, arguments: argparse.Namespace) -> int:
-    """Print only a hub's sites and runs, and return the exit code."""
+def _print_hub(overview: Overview, arguments: argparse.Namespace, broker: str | None) -> int:
+    """Print only a hub's sites and runs, and return the exit code. `broker` is a URL or an invitation."""
     from roleml.hub.common.messages import HUB
     from roleml.hub.common.status_text import status_lines
 
@@ -117,7 +122,8 @@ def _print_hub(overview: Overview, arguments: argparse.Namespace) -> int:
         print(json.dumps({HUB: asdict(overview)}, indent=2))
     else:
         print("\n".join(status_lines(overview)))
-    return int(arguments.strict and _is_troubled(overview))
+    expires_soon = warn_about_certificates(broker, arguments.name)
+    return int(arguments.strict and (expires_soon or _is_troubled(overview)))
 
 
 def _overview(arguments: argparse.Namespace) -> Overview | None:
