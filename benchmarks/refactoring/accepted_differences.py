@@ -28,6 +28,11 @@ class Accepted:
 #: A new release empties this list.
 ACCEPTED: list[Accepted] = [
     Accepted(
+        runs=["algorithm/fedbn", "algorithm/ditto"],
+        values=["own-models.npz/*", "roles", "roles/*/stored_personal_models/*"],
+        test="tests/federated/test_personal_models.py::test_the_stored_models_have_the_reported_test_score",
+    ),
+    Accepted(
         runs=["data/images-as-targets"],
         values=["rounds/*/val_r2", "result/*_r2*"],
         test="tests/federated/test_image_r2.py::test_a_simulation_gives_the_r2_of_scikit_learn",

@@ -1,4 +1,4 @@
-"""A run that began when answers and the names of local layers were ignored continues so, and says it."""
+"""Runs and sites of a release that ignored answers and layers' names, and stored no personal models."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import json
 
 import pytest
 
+from roleml import federated
+from tests.hub.world import world_on
 from tests.programs import run_program
 
 pytestmark = [pytest.mark.one_try("code"), pytest.mark.extra, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -56,3 +58,21 @@ def test_old_checkpoints_keep_their_rules(package_of, tmp_path):
     assert sums[0] == sums[1]
     assert "learns no answers" in output
     assert "keeps nothing at the clients" in output
+
+
+@pytest.mark.broker
+def test_an_old_site_still_trains_and_a_warning_says_that_it_stores_no_personal_model(
+    broker_node, broker_vhost, package_of, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "rows.csv").write_text("a,label\n" + "".join(f"{n},{'xy'[n % 2]}\n" for n in range(300)))
+    with world_on(broker_node, broker_vhost, tmp_path, ["north", "south"]) as world:
+        world.start_all("hub")
+        for name, version in (("north", None), ("south", "2fab5f2")):
+            world.configure(name, data={"rows.csv": "rows.csv"}, min_count=5)
+            world.start(name, PYTHONPATH=package_of(version))
+        algorithm = {"type": "fedbn", "options": {"local": ["bias_1"]}}
+        at_hub = {"hub": world.urls["alice"], "fleet": {"at_least": 2}}
+        run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=2, **at_hub)
+    assert "no personal model is stored for south (it needs a later RoleML)" in " ".join(str(run).split())
+    assert len(federated.load(tmp_path / "roleml-north/models/run-1").predict("rows.csv")) == 300
