@@ -120,6 +120,7 @@ RML-B018 clock
 RML-B019 certificate
 RML-B020 hub
 RML-B021 run
+RML-B022 routing
 """
 
 # Internal errors, which are always caught.
@@ -228,6 +229,7 @@ def test_every_finding_of_the_doctor_has_a_code() -> None:
         "roleml/messaging/rabbitmq/admin/diagnostics.py",
         "roleml/cli/doctor/invitation.py",
         "roleml/monitoring/diagnosis.py",
+        "roleml/monitoring/routing.py",
         "roleml/monitoring/problems.py",
     ):
         for node in ast.walk(ast.parse((ROOT / file).read_text(encoding="utf-8"))):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -11,8 +12,11 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_actors, connected_processes, leftovers
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.topology import TASKS_EXPIRES_S
 from roleml.monitoring.problems import tasks_without_role, version_of, version_skew
+from roleml.monitoring.routing import routing_findings
 from roleml.monitoring.survey import Survey
+from roleml.shared.units import ago
 
 #: The share of a node's file descriptors that may be in use without a warning.
 FULL = 0.8
@@ -31,6 +35,7 @@ def findings(api: ManagementAPI, vhost: str, survey: Survey | None = None) -> It
     looks: list[Callable[[ManagementAPI, str], Iterator[Finding]]] = [
         _nodes,
         _policies,
+        partial(routing_findings, survey=survey),
         partial(_queues, survey=survey),
         _leftovers,
         partial(_versions, survey=survey),
@@ -105,9 +110,11 @@ def _nodes(api: ManagementAPI, vhost: str) -> Iterator[Finding]:
 def _policies(api: ManagementAPI, vhost: str) -> Iterator[Finding]:
     """Look for policies that lose messages. Only the one with the highest priority applies to a queue."""
     policies = sorted(api.get("policies", vhost), key=lambda policy: policy.get("priority", 0), reverse=True)
+    names = [each["name"] for each in api.get("queues", vhost, columns=("name",))] if policies else []
+    queues = [name for name in names if _QUEUE.fullmatch(name) or name.endswith(".@inbox")]
     applied = {
         policy["name"]: policy["definition"]
-        for queue in _SAMPLES
+        for queue in (*_SAMPLES, *queues)
         for policy in [each for each in policies if _applies(each, queue)][:1]
     }
     for name, definition in applied.items():
@@ -116,9 +123,17 @@ def _policies(api: ManagementAPI, vhost: str) -> Iterator[Finding]:
             yield Finding(
                 "warning",
                 "limits",
-                f"the policy {name!r} drops messages of actors, such as tasks, without an error",
+                f"the policy {name!r} drops messages of actors, such as tasks, whose calls then fail",
                 "remove message-ttl from it, and set overflow to reject-publish; or exclude queues that "
                 "begin with 'q.'",
+            )
+        if definition.get("expires", math.inf) < TASKS_EXPIRES_S * 1000:
+            yield Finding(
+                "warning",
+                "limits",
+                f"the policy {name!r} has 'expires': it deletes the queues and tasks of an actor that is "
+                f"offline for {ago(definition['expires'] / 1000)}",
+                "remove expires from it, or exclude queues that begin with 'q.'",
             )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from roleml.messaging.rabbitmq.private.server import Server
 from tests.actors import in_thread, wait_until
@@ -17,12 +17,13 @@ PARTITIONS = {"cluster_partition_handling": "pause_minority"}
 
 
 @contextlib.contextmanager
-def cluster(server: Server) -> Iterator[Node]:
+def cluster(server: Server, plugins: Sequence[str] = ()) -> Iterator[Node]:
     """Yield the first of three nodes. It knows the others, and its URL lists all three."""
     with contextlib.ExitStack() as stack:
-        first = stack.enter_context(Node(server, settings=PARTITIONS))
+        first = stack.enter_context(Node(server, plugins=plugins, settings=PARTITIONS))
         others = [
-            Node(server, settings=PARTITIONS | joining(first), epmd_port=first.epmd_port) for _ in range(2)
+            Node(server, plugins=plugins, settings=PARTITIONS | joining(first), epmd_port=first.epmd_port)
+            for _ in range(2)
         ]
         for node in others:
             stack.callback(node.stop)

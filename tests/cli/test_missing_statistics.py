@@ -23,7 +23,9 @@ class Pages(ManagementAPI):
         super().__init__("http://none")
         self._answers = {
             "nodes": [NODE | node],
-            "bindings": [{"routing_key": "to.on.@process"}],
+            "bindings": [
+                {"source": "rml.call", "routing_key": "to.on.@process", "destination": "q.on.@process.1"}
+            ],
             "queues": [{"name": name, "type": "classic", **numbers} for name in QUEUES],
             "exchanges": [],
             "vhosts": [],

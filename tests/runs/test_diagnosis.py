@@ -15,14 +15,14 @@ from roleml.shared.build import build_id
 OURS = {"product": "RoleML", "version": roleml.__version__, "build": build_id()}
 NODE = {"name": "one", "mem_used": 1, "fd_used": 80, "fd_total": 100}
 WAITING = {"name": "q.a.trainer.tasks", "messages_ready": 2}
-CONNECTED = [{"routing_key": process_key("a")}]
+CONNECTED = [{"source": "rml.call", "routing_key": process_key("a"), "destination": "q.a.@process.1"}]
 
 
 class Pages:
     """A management API with these pages. The others are empty."""
 
     def __init__(self, pages: dict[str, Any]) -> None:
-        self._pages = pages
+        self._pages = {"overview": {}, **pages}
 
     def get(self, page: str, *_: str, columns: object = ()) -> Any:
         return self._pages.get(page, [])

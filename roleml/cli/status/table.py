@@ -154,7 +154,10 @@ def _troubles(sight: Sight, survey: Survey) -> Iterator[str]:
         missed = describe_missed(each["number"], is_exact=each["exact"])
         yield f"{sight.name}/{each['role']} {missed} of {each['source']}.{each['channel']}"
     for reason, number in report["rejected"].items():
-        yield f"{sight.name} rejected {number} messages: {reason}"
+        if reason == "refused_by_broker":
+            yield f"the broker refused {number} messages of the process of {sight.name}; its log says why"
+        else:
+            yield f"{sight.name} rejected {number} messages: {reason}"
     failure = report["last_failure"]
     # `problems` names each run() that has failed.
     failed_runs = [name for name, role in report["roles"].items() if (role.get("run") or {}).get("error")]

@@ -62,6 +62,13 @@ class EarlyRequests:
                 self._silent_since_s[caller, callee] = time.monotonic()
                 self._advance((caller, callee))
 
+    def release(self, request: Incoming) -> None:
+        """Deliver the first waiting request of two roles, since the task that it follows is gone."""
+        roles = request.envelope.source, request.envelope.target
+        if roles in self.waiting and self.waiting[roles][0] is request:
+            self._deliver(self.waiting[roles].popleft())
+            self._advance(roles)
+
     def _advance(self, roles: Roles) -> None:
         requests = self.waiting[roles]
         is_silent = time.monotonic() - self._silent_since_s[roles] >= SILENCE_S

@@ -79,7 +79,7 @@ class Inbound:
             callers_repeat_tasks=callers_repeat_tasks,
         )
         self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
-        self.lost_requests = LostRequests(ledger, outbound, connection)
+        self.lost_requests = LostRequests(ledger, outbound, connection, self.early_requests)
         self.redelivered = 0
 
     def reconnected(self) -> None:
@@ -147,7 +147,8 @@ class Inbound:
         envelope, headers, body = message
         if "question" in headers:
             self._answer_question(envelope, bytes(body))
-            self.lost_requests.search(_overdue_requests(message))
+            if overdue := _overdue_requests(message):
+                self.lost_requests.search(overdue)
         elif envelope.kind is Kind.SERVICE:
             self._ledger.begin(message.request)
             if method.redelivered and acks.first:

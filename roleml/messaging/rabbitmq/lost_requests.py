@@ -12,6 +12,7 @@ from typing import Protocol
 
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.call_order import EarlyRequests
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.inquiries import GONE, NOT_SERVED
 from roleml.messaging.rabbitmq.outbound import Outbound
@@ -37,7 +38,10 @@ class Queues(Protocol):
 class LostRequests:
     """The searches of one actor. For the consuming connection's thread."""
 
-    def __init__(self, ledger: Ledger, outbound: Outbound, connection: Connection) -> None:
+    def __init__(
+        self, ledger: Ledger, outbound: Outbound, connection: Connection, early_requests: EarlyRequests
+    ) -> None:
+        self._early_requests = early_requests
         self._ledger = ledger
         self._outbound = outbound
         self._connection = connection
@@ -46,6 +50,7 @@ class LostRequests:
 
     def search(self, requests: list[Envelope]) -> None:
         """Fail those requests to one channel that are gone, and repeat the kept replies to the others."""
+        self._search_earlier_tasks(requests)
         missing = []
         for request in requests:
             key = _key_of(request)
@@ -56,6 +61,20 @@ class LostRequests:
         if missing and len(self._ledger.missing) < REMEMBERED:
             self._ledger.missing.update(dict.fromkeys(map(_key_of, missing), True))
             self.queues.check_drained(missing[0], partial(self._look_again, missing))
+
+    def _search_earlier_tasks(self, requests: list[Envelope]) -> None:
+        """Deliver the overdue service requests that wait for a task which is no longer in its queue."""
+        waiting = self._early_requests.waiting.get((requests[0].source, requests[0].target), ())
+        ids = {request.id for request in requests}
+        overdue = [each for each in waiting if each.envelope.id in ids]
+
+        def release(is_drained: bool) -> None:
+            if is_drained and not self._ledger.requeuing:
+                for request in overdue:
+                    self._early_requests.release(request)
+
+        if overdue:
+            self.queues.check_drained(requests[0]._replace(kind=Kind.TASK), release)
 
     def _look_again(self, requests: list[Envelope], is_drained: bool) -> None:
         if is_drained:

@@ -281,7 +281,7 @@ class Process:
             except Exception:  # pika would drop the connection, which all actors of the process use
                 logger.exception("%s while handling a message from %s", OWN_ERROR, headers.get("from"))
         elif method.routing_key == topology.REBIND_KEY:
-            self.consuming.post(self.exchanges.bind_again)
+            self.consuming.post(self.exchanges.bind_again, headers)
         acks.done(method.delivery_tag)
         if len(body) >= WHOLE_BYTES:
             acks.flush()  # acknowledged only after it was handled

@@ -43,6 +43,7 @@ CODES = {
     "certificate": "RML-B019",
     "hub": "RML-B020",
     "run": "RML-B021",
+    "routing": "RML-B022",
 }
 
 
@@ -141,10 +142,20 @@ class _Examination:
     ) -> Finding:
         if refused is None:
             return Finding("ok", "permission", f"user {self._url.user} may {what}")
+        text = f"user {self._url.user} cannot {what}: {refused.reply_text}"
+        if "queue limit" in refused.reply_text:
+            remedy = (
+                "raise max-queues of the vhost (Admin, Limits), or cluster_queue_limit; or delete the queues "
+                "of actors that will not return: roleml broker forget"
+            )
+            return Finding("error", "limits", text, remedy)
+        if refused.reply_code != ACCESS_REFUSED:
+            remedy = "use a separate vhost for this application, or delete what has the same name"
+            return Finding("error", "broker", text, remedy)
         return Finding(
             "error",
-            "permission" if refused.reply_code == ACCESS_REFUSED else "broker",
-            f"user {self._url.user} cannot {what}: {refused.reply_text}",
+            "permission",
+            text,
             f"give it the permission '{which}': rabbitmqctl set_permissions -p {self._url.vhost} "
             f"{self._url.user} '.*' '.*' '.*', or roleml broker provision for narrower ones",
         )
