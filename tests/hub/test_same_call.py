@@ -371,7 +371,6 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
     paths = [world.folder / "answers" / f"{site}.json" for site in sorted(SITES)]
     options = {**OPTIONS, "text": ["instruction", "input"], "target": "output", "lr": 0.01, "test": 0}
     options["model"] = write_language_model(Path("chat").absolute())
-    options["shuffle"] = False  # without a reader, a site draws another order than a simulated client
     simulated = federated.train(data=paths, **options)
     real = federated.train(
         data=paths[0], **options, **at_hub(world) | {"fleet": {"at_least": 3, "data": "answers"}}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import json
 import logging
 import sys
 import traceback
@@ -108,6 +109,11 @@ class Attachments:
             self._sends_pretrained = False
             return None
         contents = {file.name: file.read_bytes() for file in files}
+        template = folder / "chat_template.jinja"
+        if template.is_file():  # sites accept no such file, and a tokenizer's settings can hold its content
+            tokenizer = json.loads(contents.get("tokenizer_config.json", b"{}"))
+            tokenizer["chat_template"] = template.read_text(encoding="utf-8")
+            contents["tokenizer_config.json"] = json.dumps(tokenizer).encode()
         name = name_of_weights(contents.values())
         for file_name, content in contents.items():
             if WEIGHTS_NAME.fullmatch(f"{name}/{file_name}"):
