@@ -8,8 +8,12 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from roleml.messaging.rabbitmq.private.node import free_ports
+
+INVITE = "hub init study --broker broker --sites"
 
 
 def seconds_of(command: str, folder: str) -> float:
@@ -21,21 +25,18 @@ def seconds_of(command: str, folder: str) -> float:
     return time.perf_counter() - began
 
 
-def measure(sites: int, repeats: int) -> float:
-    """Return the median time to add a site to a study of this size, on a broker of its own."""
+@contextmanager
+def study_of(sites: int) -> Iterator[str]:
+    """Yield a folder with a study of this size, which has a broker of its own."""
     with tempfile.TemporaryDirectory() as folder:
         seconds_of(f"broker up --host localhost --folder broker --port {free_ports(1)[0]}", folder)
         try:
-            init = "hub init study --broker broker --sites"
             names = ",".join(f"site{number}" for number in range(sites))
-            first = seconds_of(f"{init} {names} --users alice", folder)
-            median = statistics.median(
-                seconds_of(f"{init} late{number}", folder) for number in range(repeats)
-            )
+            seconds = seconds_of(f"{INVITE} {names} --users alice", folder)
+            print(f"inviting {sites} sites: {seconds:.1f} s", flush=True)
+            yield folder
         finally:
             seconds_of("broker down --folder broker --delete", folder)
-    print(f"{sites} sites: {first:.1f} s to invite all, {median:.2f} s to add one", flush=True)
-    return median
 
 
 def main() -> None:
@@ -43,8 +44,13 @@ def main() -> None:
     parser.add_argument("--sites", type=int, default=1000)
     parser.add_argument("--repeats", type=int, default=5)
     arguments = parser.parse_args()
-    small = measure(3, arguments.repeats)
-    print(f"ratio: {measure(arguments.sites, arguments.repeats) / small:.1f}")
+    with study_of(3) as small, study_of(arguments.sites) as large:
+        pairs = [  # in turns, so that both meet the same load
+            [seconds_of(f"{INVITE} late{number}", folder) for folder in (small, large)]
+            for number in range(arguments.repeats)
+        ]
+    small_s, large_s = map(statistics.median, zip(*pairs, strict=True))
+    print(f"adding one: {small_s:.2f} s and {large_s:.2f} s, or {large_s / small_s:.1f} times as long")
 
 
 if __name__ == "__main__":
