@@ -152,7 +152,9 @@ class Study(contextlib.ExitStack):
         return Load(60 * nbytes / passed_s, cpu_s / passed_s)
 
     def _has_all_sites(self) -> bool:
-        return sum(site.state in ("free", "busy") for site in self._client.overview().devices) == len(self._names)
+        return sum(site.state in ("free", "busy") for site in self._client.overview().devices) == len(
+            self._names
+        )
 
     def _launch(self, command: str, name: str, settings: dict[str, Any]) -> psutil.Process:
         """Start `roleml hub` or `roleml join` with these settings."""

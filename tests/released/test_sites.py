@@ -56,7 +56,7 @@ def test_a_released_hub_or_site_trains_with_current_ones(
             world.configure(name, **SAFE_RULES, sites=SITES, data={"patients": f"{name}.csv"})
         for name in ("hub", *SITES):
             world.start(name, PYTHONPATH=package_of(version if name == released else None))
-        world.until(lambda: all("have the fingerprint" in world.log(name) for name in SITES))
+        world.until(lambda: all("south, west have the fingerprint" in world.log(name) for name in SITES))
         assert (
             main(["doctor", str(write(tmp_path / "north.invitation", {"broker": world.urls["north"]}))]) == 0
         )

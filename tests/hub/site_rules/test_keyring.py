@@ -151,3 +151,30 @@ def test_an_owner_consents_to_exactly_the_keys_that_she_has_compared(sites: Site
                 sites.rings["north"].check_in_fields(sites.settings("north"))["unaccepted_keys"] == unaccepted
             )
         assert b"Accept the keys" not in ask(pages, "")[2]
+
+
+@pytest.mark.parametrize("way", ["never", "command", "button", "setting"])
+def test_owners_compare_the_keys_in_use_and_after_a_confirmation_a_late_key_needs_consent(
+    sites: Sites, way: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    invited, record = [*SITES, "west"], SiteRecord(sites.folder / "north")
+    record.file.touch()
+    logged, compared = sites.check_in("north", sites=invited), sites.printed[0]
+    main(["runs", str(record.folder)])
+    with serving(OwnerPageServer(record)) as pages:
+        for text in (logged, capsys.readouterr().err, ask(pages, "")[2].decode()):
+            for words in ("north, south", compared, "Not joined yet: west", "still trust the hub"):
+                assert words in text
+        if way == "command":
+            assert main(["runs", str(record.folder), "--accept-keys", compared]) == 0
+        elif way == "button":
+            ask(pages, f"keys?fingerprint={compared}", "POST")
+        elif way == "setting":
+            sites.check_in("north", sites=invited, accept_keys=compared)
+    del sites.rings["north"]
+    sites.check_in("west")
+    line = sites.check_in("north", sites=invited)
+    assert list(sites.accepted("north")) == (invited if way == "never" else SITES)
+    assert main(["runs", str(record.folder), "--accept-keys", printed(line)]) == 0
+    assert "You have confirmed it" in sites.check_in("north", sites=invited)
+    assert list(sites.accepted("north")) == invited
