@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import logging
 import multiprocessing
 import shutil
@@ -82,7 +83,6 @@ def host_sites(url: str, folder: Path, names: Sequence[str], rules: dict[str, An
         actor = BaseActor(context, broker=url, log_remote=False)
         actor.add_role("device", Device(current, supervisor, keys=keys, record=record))
         actor.start()
-        (folder / f"{name}.ready").touch()
     threading.Event().wait()
 
 
@@ -107,6 +107,10 @@ class Study(contextlib.ExitStack):
         self._line = self.enter_context(Proxy(port))
         trusts = {"alice": public_key(self._folder / "keys", "alice")}
         rules = {"trusts": trusts, "sites": self._names, "approve": True}
+        self._make_keys()
+        members = {"devices": self._names, "users": ["alice"]}
+        self._hub = self._launch("hub", "hub", {"broker": url, "trusts": trusts, **members})
+        _wait("the hub starts", (self._folder / "hub.ready").exists)
         for name in self._names[:TRAINING_SITES]:
             own_url = f"{address}:{self._line.port}" if name == self._names[0] else url
             self._launch("join", name, {"name": name, "broker": own_url, **rules})
@@ -115,10 +119,6 @@ class Study(contextlib.ExitStack):
             process = multiprocessing.get_context("spawn").Process(target=host_sites, args=arguments)
             process.start()
             self.callback(process.kill)
-        _wait("the sites start", lambda: len(list(self._folder.glob("*.ready"))) == len(self._names))
-        members = {"devices": self._names, "users": ["alice"]}
-        self._hub = self._launch("hub", "hub", {"broker": url, "trusts": trusts, **members})
-        _wait("the hub starts", (self._folder / "hub.ready").exists)
         self._client = self.enter_context(connect(url, "alice"))
         _wait("the sites check in", self._has_all_sites)
 
@@ -149,12 +149,22 @@ class Study(contextlib.ExitStack):
         cpu_s = sum(self._hub.cpu_times()[:2]) - first_cpu_s
         if view.state not in OPEN or view.refusals or not self._has_all_sites():
             raise RuntimeError(f"the run has ended, or sites have left it: {view}")
-        return Load(60 * nbytes / passed_s, cpu_s / passed_s)
+        load = Load(60 * nbytes / passed_s, cpu_s / passed_s)
+        print(f"{len(self._names)} sites, {view.state}: {load}", file=sys.stderr)
+        return load
+
+    def _make_keys(self) -> None:
+        """Give the hub all keys at once. One machine is too slow to let each site store each new key."""
+        keys = {}
+        for name in self._names:
+            settings = DeviceSettings(name=name, folder=str(self._folder / name), sites=self._names)
+            keys[name] = Keyring().check_in_fields(settings)["key"]
+        (self._folder / "hub").mkdir()
+        (self._folder / "hub/keys.json").write_text(json.dumps(keys))
 
     def _has_all_sites(self) -> bool:
-        return sum(site.state in ("free", "busy") for site in self._client.overview().devices) == len(
-            self._names
-        )
+        working = [site for site in self._client.overview().devices if site.state in ("free", "busy")]
+        return len(working) == len(self._names)
 
     def _launch(self, command: str, name: str, settings: dict[str, Any]) -> psutil.Process:
         """Start `roleml hub` or `roleml join` with these settings."""
@@ -192,8 +202,9 @@ def measure_study(count: int, seconds: float) -> dict[str, Load]:
 
 def compare(count: int, seconds: float) -> Iterator[Row]:
     """Measure a small study and one with `count` sites."""
+    large = measure_study(count, seconds)
     small = measure_study(FEW_SITES, seconds)
-    for state, many in measure_study(count, seconds).items():
+    for state, many in large.items():
         few = small[state]
         yield at_most(
             f"a run {state}: bytes to a site, {count:,} sites against {FEW_SITES}",
