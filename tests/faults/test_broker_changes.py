@@ -19,6 +19,18 @@ pytestmark = [pytest.mark.broker, pytest.mark.system, pytest.mark.extra]  # sign
 
 LONG = bool(os.environ.get("ROLEML_FAULTS"))
 SITES = ["north", "south"]
+#: With this addition to the application, the server fails once as soon as the file `fault` exists.
+FAILING_ONCE = """
+import os, sys
+
+def set_params(self, params, original=Model.set_params):
+    if "roleml-hub" in sys.argv[-1] and os.path.exists({fault!r}):
+        os.remove({fault!r})
+        raise RuntimeError("a call was lost")
+    original(self, params)
+
+Model.set_params = set_params
+"""
 
 
 def test_a_site_with_an_old_password_is_away_until_it_can_log_in(breakable_node, tmp_path, capsys):
@@ -64,14 +76,19 @@ def emptied(breakable_node, tmp_path):
             yield world, empty_broker
 
 
-def test_a_run_continues_after_the_broker_has_lost_its_data(emptied, tmp_path):
+def test_a_run_continues_after_the_broker_has_lost_its_data_even_if_its_server_fails(emptied, tmp_path):
     world, empty_broker = emptied
     world.start_all("hub", *SITES)
     file = study(tmp_path, "run", 2)
+    fault = tmp_path / "fault"
+    with (tmp_path / "application.py").open("a") as application:
+        application.write(FAILING_ONCE.format(fault=str(fault)))
     number = world.held(file)
     empty_broker()
+    fault.touch()
     file.with_suffix(".gate").unlink()
     assert weights_in(world.result(number) / "model.npz") == alone(file)[0]
+    assert "the server starts again" in world.log("hub")
 
 
 if LONG:

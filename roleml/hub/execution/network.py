@@ -59,6 +59,8 @@ class Network:
         self.censor: Callable[[Envelope, Body], Body] = lambda _, body: body
         #: is called with each call or answer that leaves this machine, after the censor
         self.on_sent: Callable[[Envelope, Body], object] = lambda *_: None
+        #: True once an actor of this process has had to connect again
+        self.has_reconnected = False
         for actor in actors:
             self.session(actor)
 
@@ -205,6 +207,8 @@ class _RunTransport(Transport):
         self._receiver.kept(self._with_names_of_run(envelope))
 
     def presence(self, actor: str, state: Presence) -> None:
+        if actor == self._inner.name:
+            self._network.has_reconnected = True
         if actor in self._network.actors:
             self._receiver.presence(self._network.actors[actor], state)
 

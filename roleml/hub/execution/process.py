@@ -274,6 +274,7 @@ class RunProcess:
                 raise Interruption(END)
             with wrapped_transports(self._network.connect):
                 recording = server.record(self._reporter.on_progress)
+            server.push(self._restart_if_failed_after_outage)
             for name, actor in self._actors.items():
                 self._wait_for(self._actors_started_before(name))
                 actor.start()
@@ -281,6 +282,15 @@ class RunProcess:
             self._reporter.update(state="running", queue_filter=self._network.queue_filter)
             server.conduct(recording, self._configs)
         self._reporter.update(**server.participation())
+
+    def _restart_if_failed_after_outage(self, _: object, error: object, *__: object) -> None:
+        """End a failing server as if it were killed, if the broker may have lost some of its calls.
+
+        The next process continues from the checkpoint. An error with another cause then fails the run.
+        """
+        if isinstance(error, Exception) and self._network.has_reconnected:
+            logger.warning("the server starts again, since it failed after an outage: %s", describe(error))
+            self._reporter.leave(NO_BROKER)
 
     def _censored_warnings(self) -> dict[str, str]:
         """Return the public text of each warning of this process, with the name of its logger."""
