@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 
 import pika
@@ -15,7 +16,7 @@ PATIENCE_S = 10
 
 
 def open_connection(url: str) -> SyncConnection:
-    parameters = pika.URLParameters(url)
+    parameters = pika.URLParameters(re.sub(r"(:\d+),[^/]*", r"\1", url))  # the first node of a cluster
     parameters.blocked_connection_timeout = PATIENCE_S
     parameters.heartbeat = 3 * PATIENCE_S
     return SyncConnection(parameters)

@@ -153,6 +153,15 @@ def test_a_stored_task_that_is_gone_fails_when_its_actor_is_back(operator, app, 
     assert 3 not in app.worker.numbers
 
 
+@pytest.mark.parametrize("action", in_ci(1, ["delete_queue", "purge", "take_message"]))
+def test_tasks_are_still_dead_lettered_after_an_action_on_their_queue(operator, app, action, monkeypatch):
+    monkeypatch.setattr("roleml.messaging.rabbitmq.tasks.MAX_CRASHES", 0)
+    assert "dead-lettered" in str(app.call_task(2).exception(DEADLINE_S))
+    getattr(operator, action)("q.edge.@dead")
+    assert "dead-lettered" in str(app.call_task(3).exception(DEADLINE_S))
+    wait_until(lambda: operator.take_message("q.edge.@dead"))
+
+
 def count_calls(monkeypatch, cls, name):
     """Return a list that grows with each call of a method."""
     calls, method = [], getattr(cls, name)
@@ -180,7 +189,12 @@ def test_a_task_that_is_stored_or_running_outlasts_inquiries_which_end_with_it(o
 
 @pytest.mark.parametrize("action", in_ci(1, ["bind", "set_alternate"]))
 def test_wrong_calls_fail_although_the_broker_returns_nothing(operator, app, action, monkeypatch, caplog):
+    def is_swallowed():
+        with contextlib.suppress(rml.HandlerError):
+            return app.caller.call_task(at("nobody/worker"), "work").cancel()
+
     getattr(operator, action)("rml.call")
+    wait_until(is_swallowed)  # a policy takes effect a little later
     slow = in_thread(app.call, 3, waits=True)
     wrong = [(WORKER, "wrok", rml.ChannelNotFoundError), (at("edge/tester"), "work", rml.CallerError)]
     for target, channel, error in wrong:

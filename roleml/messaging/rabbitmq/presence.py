@@ -191,7 +191,7 @@ class PresenceMonitor:
 
     def doubt(self, actor: str) -> None:
         """Check an actor that counts as connected, although a ping was returned. Its will may be lost."""
-        if actor in self._reachable:
+        if actor in self._reachable and actor not in self._wills:
             self._ping(actor, patient_until_s=time.monotonic() + MOVE_S)
 
     def disconnected(self) -> None:
@@ -242,7 +242,7 @@ class PresenceMonitor:
 
     def _ping_returned(self, actor: str, first: bool, patient_until_s: float) -> None:
         if actor in self._heard_of:
-            self._ping(actor)
+            self._ping(actor, patient_until_s=patient_until_s)
         elif time.monotonic() < max(self._patient_until_s, patient_until_s):
             ping = partial(self._ping, actor, first=first, patient_until_s=patient_until_s)
             self._consuming.after(GRACE_S, ping)

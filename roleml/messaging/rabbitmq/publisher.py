@@ -467,15 +467,13 @@ class Publisher:
 
 def _culprits(unconfirmed: dict[int, Outgoing], reason: str) -> list[int]:
     """Return the tags of the messages whose key, exchange or size the broker names, or else the first tag."""
-    for describe in (
-        lambda message: f"topic '{message.key}'",
-        lambda message: f"exchange '{message.exchange}'",
-        lambda message: f"message size {len(message.body)} ",
-    ):
-        tags = [tag for tag, message in unconfirmed.items() if describe(message) in reason]
-        if tags:
-            return tags
-    return list(unconfirmed)[:1]
+
+    def is_named(message: Outgoing) -> bool:
+        if "topic '" in reason:
+            return any(f"topic '{key}'" in reason for key in (message.key, *message.headers.get("BCC", ())))
+        return f"exchange '{message.exchange}'" in reason or f"message size {len(message.body)} " in reason
+
+    return [tag for tag, message in unconfirmed.items() if is_named(message)] or list(unconfirmed)[:1]
 
 
 def _close(channel: pika.channel.Channel) -> None:

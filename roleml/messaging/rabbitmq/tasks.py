@@ -235,7 +235,7 @@ class ArrivingTasks:
 
     def _dead_letter(self, task: Incoming, headers: Mapping[str, Any], release: Callable[[], object]) -> None:
         """Move a task that kills its actor to the dead-letter queue, and report this to its caller."""
-        envelope, crashes = task.envelope, headers["crashes"]
+        envelope, crashes = task.envelope, _count_in(headers, "crashes")
         text = (
             f"{envelope.where} was dead-lettered: actor {self._name} died {crashes} times while running it; "
             f"the broker keeps it in the queue {topology.dead_queue(self._name)}"
