@@ -191,7 +191,7 @@ class PresenceMonitor:
 
     def doubt(self, actor: str) -> None:
         """Check an actor that counts as connected, although a ping was returned. Its will may be lost."""
-        if actor in self._reachable and actor not in self._wills:
+        if actor in self._reachable:
             self._ping(actor, patient_until_s=time.monotonic() + MOVE_S)
 
     def disconnected(self) -> None:
@@ -241,6 +241,8 @@ class PresenceMonitor:
         self._consuming.after(WATCH_S, self.keep_watch)
 
     def _ping_returned(self, actor: str, first: bool, patient_until_s: float) -> None:
+        if not first and (actor, self._wills.get(actor)) in self._doubtful:
+            return  # it may be reconnecting, and is pinged again after `GRACE_S`
         if actor in self._heard_of:
             self._ping(actor, patient_until_s=patient_until_s)
         elif time.monotonic() < max(self._patient_until_s, patient_until_s):

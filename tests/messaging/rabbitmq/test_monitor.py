@@ -138,6 +138,17 @@ def test_a_last_will_is_checked_unless_its_process_has_said_more(
     assert len(alice.pings) == checked
 
 
+def test_a_returned_ping_does_not_shorten_the_time_to_reconnect(alice: Timed) -> None:
+    alice.monitor.watch("alice", "bob")
+    alice.monitor.look_for("bob")
+    alice.monitor.heard("bob", "lost", "1")
+    alice.return_ping()
+    assert alice.news == []
+    alice.wait()
+    alice.return_ping()
+    assert alice.news == [DOWN]
+
+
 def test_the_successor_of_an_actor_that_is_down_replaces_nobody(alice: Timed) -> None:
     alice.monitor.watch("alice", "bob")
     alice.monitor.heard("bob", "lost", "1")
