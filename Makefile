@@ -159,8 +159,9 @@ format: $(VENV)/.dev ## format the code, and fix lint errors automatically
 examples: $(VENV)/.dev broker ## run all examples on both brokers, and print the results
 	@$(BIN)/python examples/tools/table.py $(ARGS)
 
-bench: $(VENV)-bench/.peers broker ## measure the targets for speed beside the peers, and write docs/reference/measurements.md
-	$(VENV)-bench/bin/python -m benchmarks.all $(ARGS)
+bench: $(VENV)-bench/.peers $(VENV)-nvflare/.peer broker ## measure the targets for speed beside the peers, and write docs/reference/measurements.md
+	NVFLARE_PYTHON=$(VENV)-nvflare/bin/python FLOWER_PYTHON=$(VENV)-bench/bin/python \
+	  $(VENV)-bench/bin/python -m benchmarks.all $(ARGS)
 
 papers: $(VENV)/.dev ## reproduce published results, and write docs/reference/papers.md (hours, or ARGS=synthetic)
 	$(BIN)/python -m benchmarks.methods.papers $(ARGS)
@@ -171,6 +172,12 @@ $(VENV)-bench/.peers: benchmarks/peers.txt $(VENV)/.dev
 	$(BIN)/python -c 'import site; print(f"import site; site.addsitedir({site.getsitepackages()[0]!r})")' \
 	  > "`$(@D)/bin/python -c 'import site; print(site.getsitepackages()[0])'`/project.pth"
 	$(@D)/bin/python -m pip install --quiet --no-compile --no-warn-conflicts --requirement $<
+	@touch $@
+
+# NVFlare needs neither torch nor the versions that Flower pins.
+$(VENV)-nvflare/.peer: $(VENV)/.dev
+	$(BIN)/python -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install --quiet nvflare==2.9.0
 	@touch $@
 
 docs: $(VENV)/.docs ## build the manual as HTML in docs/_build
@@ -184,7 +191,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

@@ -35,10 +35,11 @@ BENCHMARKS: dict[str, list[str]] = {
     "disk": ["benchmarks.data.disk"],
     "large_model": ["benchmarks.memory.large_model"],
     "hub_memory": ["benchmarks.memory.hub_memory"],
+    "deployed": ["benchmarks.hub.deployed"],
     "week": ["benchmarks.simulations.week"],
 }
 #: the benchmarks whose number of runs for each program can be set
-WITH_TURNS = ("real_models", "simulation", "disk")
+WITH_TURNS = ("real_models", "simulation", "disk", "deployed")
 WORSE = 1.15
 
 
