@@ -5,14 +5,16 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import roleml
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
-from roleml.monitoring.survey import Survey
 from roleml.shared.build import build_id
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
+
+if TYPE_CHECKING:  # the process of a run starts faster without the client for HTTP
+    from roleml.monitoring.survey import Survey
 
 #: A handler is slow after this multiple of its mean duration.
 SLOW_FACTOR = 10

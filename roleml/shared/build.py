@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -20,9 +21,18 @@ def build_id(package: Path = _PACKAGE) -> str:
     The files are read at the first call, so a process keeps its id if RoleML is updated later.
     """
     digest = hashlib.sha256()
-    modules = [file for file in package.rglob("*.py") if file.stem.isidentifier()]  # no files of editors
-    for name in sorted(file.relative_to(package).as_posix() for file in modules):
-        digest.update(f"{name}\0".encode() + (package / name).read_bytes().replace(b"\r\n", b"\n"))
+    paths = {}
+    for folder, subfolders, files in os.walk(package):  # each actor waits for this, and pathlib is slow
+        subfolders[:] = [name for name in subfolders if name != "__pycache__"]
+        for file in files:
+            if file.endswith(".py") and file[:-3].isidentifier():  # no files of editors
+                path = os.path.join(folder, file)
+                paths[path.removeprefix(f"{package}{os.sep}").replace(os.sep, "/")] = path
+    for name, path in sorted(paths.items()):
+        with open(path, "rb", buffering=0) as module:
+            source = module.read()
+        digest.update(f"{name}\0".encode())
+        digest.update(source.replace(b"\r\n", b"\n") if b"\r" in source else source)
     return digest.hexdigest()[:8]
 
 

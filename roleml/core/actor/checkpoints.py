@@ -14,7 +14,6 @@ import math
 import os
 import threading
 import time
-import zlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -30,6 +29,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.codec.frame import start_of_buffers
 from roleml.messaging.exceptions import DecodeError, EncodeError
 from roleml.shared.accounting.scopes import current_scope
+from roleml.shared.crc import crc32
 from roleml.shared.errors import RoleMLError
 from roleml.shared.forks import renew_locks, warn_once_among_siblings
 from roleml.shared.replacing import replacing
@@ -343,7 +343,7 @@ class Checkpoints:
                 checksum = 0
                 for part in body.parts():
                     file.write(part)
-                    checksum = zlib.crc32(part, checksum)
+                    checksum = crc32(part, checksum)
                 file.write(checksum.to_bytes(CHECKSUM_BYTES, "big"))
         except OSError as e:
             raise self._unwritable(e) from e
@@ -394,7 +394,7 @@ def _read_content(path: Path, actor: str, codec: Codec) -> dict[str, Any]:
         raise CheckpointError(f"the checkpoint {path} cannot be read: {e}") from e
     damaged = CheckpointError(f"{path} is damaged, or not a checkpoint; {BEGIN_ANEW}")
     frame, checksum = file[:-CHECKSUM_BYTES], file[-CHECKSUM_BYTES:]
-    checked = zlib.crc32(frame) == int.from_bytes(checksum, "big")
+    checked = crc32(frame) == int.from_bytes(checksum, "big")
     try:
         body = Body.from_frame(frame if checked else file)
     except DecodeError as e:

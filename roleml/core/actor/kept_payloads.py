@@ -61,20 +61,23 @@ class KeptPayload:
         self.caller = caller
         self.channel = channel
         self.name = name
-        self._kept: dict[PayloadReference, Body] = {}
+        self._kept: Body | None = None
 
     def observe(self, channel: str, message: Message) -> None:
         """Keep a copy of the payload of a new call, or forget the old one if another task has replaced it."""
         if self.name not in message.payloads:
             return
-        self._kept = {}
+        self._kept = None
         body = encode_payload(message, self.name) if channel == self.channel else None
         if body is not None:
-            self._kept = {PayloadReference.of(self.name, body): body.on_disk().snapshot()}
+            self._kept = body.on_disk().snapshot()
 
     def restore(self, message: Message) -> Message | None:
         """Return a message with the payload in place of its reference, once; or None if it is not kept."""
-        body = self._kept.pop(message.payloads[REFERENCE], None)
-        if body is None:
+        body = self._kept
+        # it is hashed only now, since no task follows the last test, or that of a client that is not chosen
+        if body is None or message.payloads[REFERENCE] != PayloadReference.of(self.name, body):
             return None
+        if self._kept is body:
+            self._kept = None
         return replace_payload(message, REFERENCE, self.name, Codec().decode(body))

@@ -6,6 +6,11 @@ and executes the Conductor's commands.
 
 from __future__ import annotations
 
+import gc
+
+if __name__ == "__main__":
+    gc.disable()  # imports leave hardly any garbage, and looking for it takes an eighth of their time
+
 import logging
 import math
 import os
@@ -418,4 +423,6 @@ def main(folder: Path) -> NoReturn:
 
 
 if __name__ == "__main__":
+    gc.freeze()
+    gc.enable()
     main(Path(sys.argv[1]))

@@ -36,6 +36,7 @@ _READING = tuple(
 #: Words of advice that also stand alone in quotes.
 _KINDS = ("number", "date", "category", "text", "train", "validation", "test")
 _PLACEHOLDER = re.compile(r"%[-.\d]*[sdrfg]|\{\w*\}")
+_LETTER = re.compile("[A-Za-z]")
 _QUOTED = re.compile(r"""'((?:\\.|[^'\\])*)'|"((?:\\.|[^"\\])*)\"""")
 _WORD = re.compile(r"""[^\s,;:()\[\]{}'"=?!]*[^\s,;:()\[\]{}'"=?!.]""")
 _NUMBER = re.compile(r"-?\d[\d.]*(e[-+]?\d+)?%?")
@@ -101,25 +102,27 @@ class _Phrases:
 
     def update(self) -> None:
         """Learn the texts in the source of the modules that were imported since the last time."""
+        constants: dict[bool, set[str]] = {False: set(), True: set()}
         for name in sys.modules.copy().keys() - self._modules:
             self._modules.add(name)
             is_own = name.startswith("roleml.") or name == "__main__"
             spec = getattr(sys.modules.get(name), "__spec__", None) if is_own else None
             if spec is not None and hasattr(spec.loader, "get_code"):  # also in a zip, or without sources
-                for constant in _string_constants(spec.loader.get_code(spec.name)):
-                    for text in _PLACEHOLDER.split(constant):
-                        self._learn(text, reads=spec.name.startswith(_READING))
+                reads = spec.name.startswith(_READING)
+                constants[reads] |= _string_constants(spec.loader.get_code(spec.name))
+        for reads, texts in constants.items():
+            self._learn(texts, reads=reads)
 
-    def _learn(self, text: str, *, reads: bool) -> None:
-        """Index a string from RoleML's source. `reads` says that its module reads cells of the data."""
-        if not re.search("[A-Za-z]", text):
-            return
-        if " " not in text:
-            self.words.add(text)
-            return
-        phrase = text.strip().lstrip(":;, ")
-        if len(phrase) >= _KEY:
-            self._phrases.setdefault(phrase[:_KEY], {}).setdefault(phrase, set()).add(reads)
+    def _learn(self, constants: Iterable[str], *, reads: bool) -> None:
+        """Index strings from RoleML's source. `reads` says that their modules read cells of the data."""
+        # there are tens of thousands, so a placeholder joins them, and one call splits them all
+        for text in filter(_LETTER.search, _PLACEHOLDER.split("{}".join(constants))):
+            if " " not in text:
+                self.words.add(text)
+                continue
+            phrase = text.strip().lstrip(":;, ")
+            if len(phrase) >= _KEY:
+                self._phrases.setdefault(phrase[:_KEY], {}).setdefault(phrase, set()).add(reads)
 
 
 _phrases = _Phrases()
@@ -300,12 +303,16 @@ def _merge_hidden(run: re.Match[str]) -> str:
     return f"'{HIDDEN}"
 
 
-def _string_constants(value: Any) -> Iterator[str]:
-    """Yield the constant texts in compiled code, without the long docstrings."""
-    if isinstance(value, str) and "\n    " not in value:
-        yield value
-    elif isinstance(value, CodeType):
-        yield from _string_constants(value.co_consts)
-    elif isinstance(value, tuple | frozenset):
-        for each in value:
-            yield from _string_constants(each)
+def _string_constants(code: CodeType) -> set[str]:
+    """Return the constant texts in compiled code, without the long docstrings."""
+    texts = set()
+    values: list[Any] = [code]
+    for value in values:  # the list grows, which is several times faster than recursion
+        kind = type(value)
+        if kind is str:
+            texts.add(value)
+        elif kind is CodeType:
+            values += value.co_consts
+        elif kind is tuple or kind is frozenset:
+            values += value
+    return {text for text in texts if "\n    " not in text}

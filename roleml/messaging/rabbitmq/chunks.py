@@ -28,13 +28,8 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.rabbitmq.validation import Incoming
+from roleml.shared.crc import crc32
 from roleml.shared.spool import SpoolFile, belongs_on_disk, warn_of_fallback
-
-try:
-    from zlib_ng.zlib_ng import crc32
-except ImportError:  # not every machine has it; the checksums are the same, and take longer
-    from zlib import crc32
-
 
 #: RabbitMQ disconnects a receiver that needs more than 30 s for a message. This takes 8.2 s at 256 kbit/s.
 #: It fills two frames of AMQP.

@@ -13,6 +13,7 @@ import pytest
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.rabbitmq import chunks
 from roleml.messaging.rabbitmq.chunks import CHUNK_BYTES, HUGE_BYTES, Assembly, Chunks, TransferError, split
+from roleml.shared import crc
 
 PIECES = [b"a" * HUGE_BYTES, b"b" * 100, b"c" * HUGE_BYTES]
 WHOLE = b"".join(PIECES)
@@ -45,6 +46,7 @@ def test_the_checksums_are_those_of_zlib_on_all_machines(
 ) -> None:
     if not has_zlib_ng:
         monkeypatch.setitem(sys.modules, "zlib_ng.zlib_ng", None)
+    monkeypatch.setattr(crc, "crc32", runpy.run_path(crc.__file__)["crc32"])
     module = runpy.run_path(chunks.__file__)
     found = list(module["split"](Codec().encode(random.Random(0).randbytes(CHUNK_BYTES + 77)), "t"))
     assert [chunk.crc for chunk, _ in found] == [zlib.crc32(content) for _, content in found]

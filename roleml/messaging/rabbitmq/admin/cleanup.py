@@ -7,7 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pika
 import pika.exceptions
@@ -16,11 +16,13 @@ from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.admin.sync_connection import SyncChannel, SyncConnection, connect
 from roleml.messaging.rabbitmq.errors import NOT_FOUND, reply_code
 from roleml.messaging.rabbitmq.headers import MalformedError, envelope_of, headers_of
 from roleml.messaging.rabbitmq.url import BrokerURL
+
+if TYPE_CHECKING:  # the process of a run starts faster without the client for HTTP
+    from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 
 _OWNED = re.compile(r"[qx]\.(?P<actor>[A-Za-z0-9_-]+)\..+")
 #: queues whose messages must not be deleted by accident: tasks, dead-lettered tasks, and stored values
