@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from roleml.core.builders.errors import Problems, require_mapping
 from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.keys import with_all_defaults, with_old_stack_key
+from roleml.experiments.keys import configures_actors, with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.options import STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.recorded_options import short_options
@@ -41,6 +41,12 @@ if TYPE_CHECKING:
     from roleml.experiments.short_form.sample_format import SampleFormat
 
 logger = logging.getLogger("roleml.hub")
+
+_AS_RUN = """Make it a run configuration:
+  keep only 'name' and 'count' in 'profiles'
+  move each actor's roles to 'roles: {ACTOR: ...}'; for an actor with a 'count', write ACTOR.*
+  move its relationships to 'relationship_rules: {ACTOR: {NAME: OTHER/ROLE}}'
+  name the task with which the run ends, as in 'experiment: {commands: [call ACTOR/ROLE TASK]}'"""
 
 
 def read_submission(
@@ -86,6 +92,8 @@ class Draft:
         with reading(file):
             document, marks = load_yaml_with_marks(file)
         require_mapping(document, marks)
+        if configures_actors(document) and not is_short(document):
+            raise CommandError(f"{file.name} is a list of actors, which a hub cannot deploy. {_AS_RUN}")
         return Draft(file, document, marks, key_file, settings, purpose).with_fleet(without_empty(fleet))
 
     def with_fleet(self, fleet: Mapping[str, Any]) -> Draft:

@@ -2,24 +2,47 @@
 
 from __future__ import annotations
 
-from roleml.hub.site_rules.proposal import Proposal, options_of
+from dataclasses import replace
+
+from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.secure import KEYS
 from roleml.shared.collections.nested import value_at
 
+#: the library's roles whose option `updates` has the steps of a run
+_SERVERS = ("coordinator", "statistics-server", "tree-server")
+#: what a site reveals without secure sums, by architecture
+_REVEALED = {
+    "gossip": "its neighbours and the hub then see each of its models, which can reveal its rows",
+    "local": "the hub then sees its own scores",
+}
+_REVEALED_TO_SERVER = "the hub then sees each of its answers, which can reveal its rows"
 
-def secure_sum_advice(run: Proposal) -> str:
-    """Return the change that gives a run secure aggregation."""
+
+def secure_sum_advice(settings: DeviceSettings, run: Proposal) -> str:
+    """Return the change that gives a run secure aggregation. If that is a large one, add the alternative."""
     from roleml.experiments.short_form.methods import ROBUST  # needs NumPy, as secure sums do
 
     advice = "add 'updates: secure-sum'"
     if any(options_of(role).get("updates") for role in (*run.own, *run.at_hub)):
         advice = "add secure-sum at the end of 'updates'"
+    elif run.is_handwritten:
+        advice = "add 'updates: [secure-sum]'"
+    advice += _place_of_updates(run)
+    if run.is_handwritten and not _library_server(run):
+        return (
+            f"{advice}. A class of your own must take that option, and sum with Summand and SecureSums: see "
+            f"'Secure sums in your own roles' in the manual. {_waiver_of_sums(settings, run)}"
+        )
     algorithm = _stated_name(run, "algorithm")
     if algorithm in (*ROBUST, "bagging"):
         advice = f"remove 'algorithm: {algorithm}', which needs each single update, and {advice}"
     if _stated_name(run, "merger"):
         advice = f"remove 'merger', which needs each single update, and {advice}"
-    return _change_of_architecture(run, "secure-sum") + advice
+    change = _change_of_architecture(run, "secure-sum")
+    if change:
+        return f"{change}{advice}. {_waiver_of_sums(settings, run)}"
+    return advice
 
 
 def any_noise_advice(run: Proposal) -> str:
@@ -36,7 +59,34 @@ def site_noise_advice(settings: DeviceSettings, run: Proposal) -> str:
     steps = "delta, {clip: {norm: 1}}, {noise: {multiplier: 5, epsilon: 8, at: clients}}"
     if settings.has_keys or (settings.requires and settings.requires.secure_sum):
         steps += ", secure-sum"
-    return f"{_change_of_architecture(run, 'noise')}write updates: [{steps}]"
+    return f"{_change_of_architecture(run, 'noise')}write updates: [{steps}]{_place_of_updates(run)}"
+
+
+def _waiver_of_sums(settings: DeviceSettings, run: Proposal) -> str:
+    """Say which rules the site's owner would have to give up for a run, and what that reveals."""
+    rules = []
+    if settings.requires and settings.requires.secure_sum:
+        rules.append("secure-sum from 'requires'")
+    if settings.sites:
+        rules.append("the line 'sites'")
+    if replace(settings, sites=[]).has_keys:
+        rules.append(f"the variable {KEYS}")
+    revealed = _REVEALED.get(_stated_name(run, "architecture"), _REVEALED_TO_SERVER)
+    return f"Otherwise, the site's owner would have to remove {' and '.join(rules)}, for all runs: {revealed}"
+
+
+def _place_of_updates(run: Proposal) -> str:
+    """Say where a handwritten run has the option `updates`. Return an empty text for any other run."""
+    if not run.is_handwritten:
+        return ""
+    server = _library_server(run)
+    role = f"the role with the class {server}" if server else "the server's role"
+    return f" under 'options' of {role}"
+
+
+def _library_server(run: Proposal) -> str:
+    """Return the class of the library's role that leads a run at the hub, or an empty text."""
+    return next((class_of(role) for role in run.at_hub for name in _SERVERS if is_class(role, name)), "")
 
 
 def _change_of_architecture(run: Proposal, feature: str) -> str:

@@ -66,11 +66,12 @@ def check_rules(settings: DeviceSettings, run: Proposal, digest: str) -> None:
         raise ValueError(ALSO.join(f"its rule {rule!r} {text}" for text, rule in rule_by_objection.items()))
 
 
-def require_secure_sum(run: Proposal) -> None:
+def require_secure_sum(settings: DeviceSettings, run: Proposal) -> None:
     """Raise ValueError if the library's clients would withhold all answers, as the site has keys."""
     clients = (*_TRAINERS, "statistics-client", "tree-client")
     if run.secure_sum is None and any(is_class(role, name) for role in run.own for name in clients):
-        raise ValueError(f"it has signing keys, so it answers only in secure sums; {secure_sum_advice(run)}")
+        advice = secure_sum_advice(settings, run)
+        raise ValueError(f"it has signing keys, so it answers only in secure sums; {advice}")
 
 
 def _column_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]:
@@ -149,7 +150,10 @@ def _budget_objections(settings: DeviceSettings, run: Proposal, digest: str) -> 
     if budget.unit == "site" and not (noise and noise.is_own and noise.unit == "site"):
         yield f"needs noise that this site adds for the whole site; {site_noise_advice(settings, run)}"
     if noise is None or not _adds_noise(run):
-        yield "needs noise that this site adds; train a torch model with 'epsilon' and 'of: records'"
+        advice = "train a torch model with 'epsilon' and 'of: records'"
+        if run.is_handwritten:
+            advice = site_noise_advice(settings, run)
+        yield f"needs noise that this site adds; {advice}"
         return
     if noise.epsilon is None:
         yield "needs a limit for the run; give 'noise' an 'epsilon', without 'together'"
@@ -192,7 +196,7 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
         threshold = _required_threshold(sums)
         asked = (run.secure_sum or {}).get("threshold")
         if run.secure_sum is None:
-            yield f"needs the step secure-sum; {secure_sum_advice(run)}"
+            yield f"needs the step secure-sum; {secure_sum_advice(settings, run)}"
         if isinstance(asked, int) and asked < threshold:
             yield f"needs a secure sum with a 'threshold' of {threshold}, not {asked}; raise or remove it"
         sites = max(sums.sites, threshold)
@@ -217,10 +221,11 @@ def _noise_objections(wanted: RequiredNoise, run: Proposal, example: str) -> Ite
     if any(is_class(role, "tree-client") for role in trainers):
         yield "needs noise, which trees do not have; train another model"
     if wanted.at == "clients" and (is_study or not _adds_noise(run)):
-        yield f"needs noise that this site adds; write 'epsilon' with 'of: records', or {example}"
+        for_records = "" if run.is_handwritten else "write 'epsilon' with 'of: records', or "
+        yield f"needs noise that this site adds; {for_records}{example}"
     has_noisy_updates = _adds_noise(run) or (noise is not None and noise.step is not None)
     if (trainers and not has_noisy_updates) or (is_study and not _has_noisy_study(run)):
-        yield f"needs noise; {any_noise_advice(run)}"
+        yield f"needs noise; {example if run.is_handwritten and trainers else any_noise_advice(run)}"
     epsilons = [options_of(role, "statistics").get("epsilon", 0) for role in run.at_hub]
     if noise:
         epsilons.append(noise.epsilon or math.inf)
@@ -321,12 +326,13 @@ def require_listed(settings: DeviceSettings, role: str, honours: Collection[str]
     covered = {"max_seconds", *honours}
     if settings.min_count is None:
         covered.add("min_count")
-    for rule in settings.rules_in_force:
-        if rule not in covered:
-            raise ValueError(
-                f"its rule {rule!r} may not hold in the role {role!r}; use a role whose class lists the "
-                "rule in 'honours', such as epoch"
-            )
+    missing = [rule for rule in settings.rules_in_force if rule not in covered]
+    if missing:
+        raise ValueError(
+            f"its rule {missing[0]!r} may not hold in the role {role!r}; use a role whose class lists the "
+            f"rule in 'honours', such as epoch. If your own class keeps the rules, write in it: "
+            f"honours = {(*honours, *missing)!r}"
+        )
 
 
 def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:

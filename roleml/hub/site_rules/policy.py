@@ -213,7 +213,7 @@ def _rule_obstacles(
         if class_of(role) in study.honours:  # the run's process checks the class itself
             checks.append(partial(require_listed, settings, name, study.honours[class_of(role)]))
     if needs_sum and not (settings.requires and settings.requires.secure_sum):
-        checks.append(partial(require_secure_sum, run))
+        checks.append(partial(require_secure_sum, settings, run))
     for check in checks:
         try:
             check()
@@ -243,6 +243,7 @@ def proposal_of(settings: DeviceSettings, assignment: Assignment, submission: Su
         is_trusted(settings, assignment.owner, submission),
         next((len(each) for each in groups_in(study, list(hosts)).values() if settings.name in each), None),
         stated_options=value_at(study.short, "federated") or {},
+        is_handwritten=bool(study.actors),
     )
 
 

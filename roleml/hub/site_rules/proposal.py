@@ -68,6 +68,8 @@ class Proposal:
     group: int | None = None
     #: the submitter's section `federated`. Nothing verifies it, so it may only shape the advice in a refusal
     stated_options: Mapping[str, Any] = field(default_factory=dict)
+    #: True if the submitter has written the roles, so that advice cannot name options of that section
+    is_handwritten: bool = False
 
     @property
     def with_data(self) -> list[Any]:

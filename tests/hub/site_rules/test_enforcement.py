@@ -296,9 +296,9 @@ def test_a_run_without_a_threshold_gets_that_of_the_device(required: Any, thresh
 @pytest.mark.parametrize("cls", ["epoch", "record-trainer", "script", "statistics-client", "tree-client"])
 def test_a_device_with_keys_needs_a_secure_sum_of_each_client_of_the_library(cls: str) -> None:
     with pytest.raises(ValueError, match="add secure-sum at the end of 'updates'"):
-        require_secure_sum(run(role(cls), hub=server(own_noise(epsilon=1))))
-    require_secure_sum(run(role(cls), hub=server(own_noise(epsilon=1), "secure-sum")))
-    require_secure_sum(run(role("my_app.Trainer")))
+        require_secure_sum(DeviceSettings(), run(role(cls), hub=server(own_noise(epsilon=1))))
+    require_secure_sum(DeviceSettings(), run(role(cls), hub=server(own_noise(epsilon=1), "secure-sum")))
+    require_secure_sum(DeviceSettings(), run(role("my_app.Trainer")))
 
 
 OF_HUB, CLIENT = server({"noise": {"epsilon": 2}}), role("statistics-client")
