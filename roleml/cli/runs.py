@@ -42,7 +42,7 @@ def register(commands: Any) -> None:
         help="print all about each run as JSON: settings, code, versions, result",
     )
     add("--record", action="store_true", help="list each event in the record of a site or a hub")
-    add("--all", action="store_true", help="list all runs of a site in full, and not only the recent ones")
+    add("--all", action="store_true", help="also list the older runs of a hub, or all runs of a site in full")
     owner.add_decisions(add)
     add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")
     add_login(parser)

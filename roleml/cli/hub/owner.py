@@ -150,9 +150,13 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
 
 def print_lines(lines: Sequence[Line], faults: Sequence[str], *, as_json: bool) -> int:
     """Print the events of a record, and a warning for each fault of its file. Return the exit code."""
+    from roleml.hub.common.record import UNVERIFIED
     from roleml.hub.ui.record_tables import line_table
 
     print_listing(lines, line_table(lines), as_json=as_json)
+    for line in lines:
+        if line.event == UNVERIFIED:
+            say(f"warning: {line.reason}")
     return _print_warnings(faults)
 
 

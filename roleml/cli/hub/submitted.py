@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from roleml.cli.command import at_least
-from roleml.cli.hub.owner import add_device, chosen_device, print_lines, stop_here
+from roleml.cli.hub.owner import RECENT_RUNS, add_device, chosen_device, print_lines, stop_here
 from roleml.cli.hub.submit import say_result
 from roleml.cli.hub.user import add_command, connected, print_listing, say
 from roleml.shared.printable import printable
+from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
 #: The time for connected sites to confirm the end of a run.
@@ -98,6 +99,7 @@ def run_devices(arguments: argparse.Namespace) -> int:
 
 def list_runs(arguments: argparse.Namespace) -> int:
     """List the runs or the record of a hub, or delete a run."""
+    from roleml.hub.common.messages import OPEN
     from roleml.hub.common.status_text import run_table
 
     with connected(arguments) as client:
@@ -108,7 +110,12 @@ def list_runs(arguments: argparse.Namespace) -> int:
         if arguments.record:
             return print_lines(*client.get_record(), as_json=arguments.json)
         runs = client.overview().runs
-    print_listing(runs, run_table(runs), as_json=arguments.json)
+    older = set()
+    if not (arguments.all or arguments.json):
+        older = set([run.number for run in runs if run.state not in OPEN][:-RECENT_RUNS])
+    print_listing(runs, run_table([run for run in runs if run.number not in older]), as_json=arguments.json)
+    if older:
+        say(f"--all also lists {counted(len(older), 'older run')}, and --record the events of every run")
     return 0
 
 

@@ -44,9 +44,9 @@ Show the same as `roleml status`, with rates, and refresh it until Ctrl-C. {SOUR
 
 STATUS_CODES = """\
 exit codes: 0 success; 1 with --strict, an actor is not online, run() of a role has failed, tasks wait for a
-missing role, a handler is slow, a clock or a version differs, a certificate expires soon, or the broker has
-an alarm; 2 usage error; 3 the broker cannot be reached, or the actors are unknown: enable the management
-plugin, or name a configuration"""
+missing role, a handler is slow, a clock or a version differs, a certificate expires soon, a hub or site has a
+fault such as a full disk, or the broker has an alarm; 2 usage error; 3 the broker cannot be reached, or the
+actors are unknown: enable the management plugin, or name a configuration"""
 
 TOP_CODES = """\
 exit codes: 0 success; 2 usage error; 3 as for status; 130 interrupted"""
@@ -138,8 +138,14 @@ def _overview(arguments: argparse.Namespace) -> Overview | None:
 
 
 def _is_troubled(overview: Overview) -> bool:
-    return any(run.hanging for run in overview.runs) or any(
-        each.state == "offline" or each.is_locked_out for each in overview.devices
+    """Return True if a run hangs, a site is offline, or a fault has paused the hub or a site."""
+    from roleml.hub.common.messages import OUTSIDE_HOURS
+
+    pauses = [overview.paused, *(each.detail for each in overview.devices if each.state == "paused")]
+    return (
+        any(run.hanging for run in overview.runs)
+        or any(each.state == "offline" for each in overview.devices)
+        or any(reason and not reason.startswith(OUTSIDE_HOURS) for reason in pauses)
     )
 
 

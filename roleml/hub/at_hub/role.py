@@ -20,11 +20,13 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import Event, MemberChange, MemberHandler, Service, Task
 from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
+from roleml.hub.at_hub.archive import Archive
 from roleml.hub.at_hub.audience import SiteAudience, UserAudience
 from roleml.hub.at_hub.key_directory import KeyDirectory
+from roleml.hub.at_hub.record_gaps import mark_gaps
 from roleml.hub.at_hub.schedule import Schedule, Ticket
 from roleml.hub.at_hub.store import State, Store
-from roleml.hub.at_hub.views import device_views, run_view
+from roleml.hub.at_hub.views import device_views, hub_pause, run_view
 from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
@@ -41,7 +43,8 @@ from roleml.hub.common.messages import (
     from_mapping,
 )
 from roleml.hub.common.notices import LEAVING, listen_for_notices, send_notice
-from roleml.hub.common.record import Line, Record
+from roleml.hub.common.record import UNVERIFIED, Line, Record, gap_warnings
+from roleml.hub.common.shortage import smaller_run_advice
 from roleml.hub.common.submission import RESERVED, Packed, Submission
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
@@ -111,6 +114,7 @@ class Hub(Role, Runnable):
         self._keys = KeyDirectory(runs.with_name("keys.json"))
         self._is_connected = is_connected
         self._record = Record(runs.with_name(HUB_RECORD))
+        self._archive = Archive(runs.with_name("archive"), self._record)
         self._state = State()
         self._last_deleted = 0
         #: the settings that admit all sites and owners in the schedule; None if they have to be checked
@@ -125,6 +129,7 @@ class Hub(Role, Runnable):
         with suppress(OSError):  # the hub can work without its record, but not with one of a later format
             self._record.lines()
         state, self._submissions = self._store.load()
+        mark_gaps(self._record, state, has_second_copy=self._store.has_all_copies)
         for packed in self._submissions.values():
             with suppress(ValueError):  # each machine refuses such a run, and says why
                 self._site_copies |= _site_copy_by_digest(Submission.unpack(packed))
@@ -182,6 +187,8 @@ class Hub(Role, Runnable):
                 ended = schedule.take_ended()
             for each in ended:
                 self._record_event(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
+            if ended:
+                self._archive_old_runs()
             stored = self._store.save(state, submissions)
             before = self._announced
             now = self._announced = {t.number: (t.state, t.waits) for t in state.tickets if t.state in OPEN}
@@ -197,6 +204,16 @@ class Hub(Role, Runnable):
                 )
         self.changed.emit({})
         return stored
+
+    def _archive_old_runs(self) -> None:
+        """Move the oldest ended runs out of the queue. With a full disk, they stay there."""
+        with self._lock:
+            tickets = self._schedule.surplus_tickets()
+        with suppress(OSError):
+            for ticket in tickets:
+                self._archive.add(ticket)
+                with self._lock:
+                    self._schedule.forget(ticket.number)
 
     def _send_notices(self, settings: HubSettings, *, has_news: bool) -> None:
         """Notify the sites and users whose last answers are outdated. `has_news` is that of the schedule."""
@@ -231,7 +248,7 @@ class Hub(Role, Runnable):
         removed = []
         schedule = self._schedule
         self._applied = settings
-        schedule.invited = list(settings.devices or ())
+        schedule.invite(list(settings.devices or ()))
         for name in [name for name in schedule.members if name != HUB and not settings.is_device(name)]:
             if name in self._sites and schedule.members[name].online:
                 removed.append(name)
@@ -375,6 +392,7 @@ class Hub(Role, Runnable):
                     number, caller.actor_name, study.name, submission.digest, study.fleet, study.actors
                 )
                 tickets[number].submitted = time.time()
+                tickets[number].smaller_run = smaller_run_advice(study)
                 tickets[number].submission_bytes = len(packed)
                 tickets[number].labelled = {label: [] for label in study.labels}
                 self._submissions[submission.digest] = stored
@@ -426,7 +444,8 @@ class Hub(Role, Runnable):
         folder = self._runs / str(int(number))
         self.require(user in self._settings().admins, f"{user} is not among the 'admins' of the hub")
         with self._as_user(caller, None if folder.exists() else number) as visible:
-            ticket = visible.get(number) or Ticket(number, "", "", "", FleetOptions(), [], state="finished")
+            unknown = Ticket(number, "", "", "", FleetOptions(), [], state="finished")
+            ticket = visible.get(number) or self._archived_ticket(number) or unknown
             self.require(
                 ticket.state not in OPEN,
                 f"run {number} is {ticket.state}; first stop it: roleml stop {number}",
@@ -437,22 +456,28 @@ class Hub(Role, Runnable):
         try:
             if folder.exists():
                 shutil.rmtree(folder)
+            with self._saving, self._lock:
+                self._archive.delete(number)
+                schedule.forget(number)
         except OSError as error:
             raise CallerError(f"run {number} cannot be deleted: {explain(error)}") from error
-        with self._lock:
-            schedule.tickets.pop(number, None)
         self._record_event("deleted", ticket, user)
         self._store_now()
 
     @Service(expand=True)
     def get_record(self, caller: RoleInstanceID) -> dict[str, Any]:
-        """Return the `lines` of the record about the caller's runs. An admin gets all, and their `faults`."""
+        """Return the `lines` of the record about the caller's runs, and their `faults`. An admin gets all."""
         user = caller.actor_name
         settings = self._settings()
         self.require(settings.is_user(user), f"{user} is not among the 'users' of the hub")
         is_admin = user in settings.admins
-        lines = [asdict(each) for each in self._record.lines() if is_admin or each.owner == user]
-        return {"lines": lines, "faults": self._record.faults() if is_admin else []}
+        lines = [
+            each
+            for each in self._record.lines()
+            if is_admin or each.owner == user or each.event == UNVERIFIED
+        ]
+        faults = self._record.faults() if is_admin else gap_warnings(lines)
+        return {"lines": list(map(asdict, lines)), "faults": faults}
 
     def _store_now(self) -> None:
         """Block until the queue is stored in at least one place, or the hub stops."""
@@ -472,7 +497,17 @@ class Hub(Role, Runnable):
             runs = [run_view(schedule, each, now) for each in visible.values()]
             invited = [name for name in admitted if name not in schedule.members]
             devices = device_views(schedule, visible, now, user)
-            return asdict(Overview(user, runs, devices, invited, stores_caveats=True, knows_rare_values=True))
+            return asdict(
+                Overview(
+                    user,
+                    runs,
+                    devices,
+                    invited,
+                    stores_caveats=True,
+                    knows_rare_values=True,
+                    paused=hub_pause(schedule),
+                )
+            )
 
     @Service(expand=True)
     def follow_run(self, caller: RoleInstanceID, number: int, session: str, revision: str) -> dict[str, Any]:
@@ -544,8 +579,18 @@ class Hub(Role, Runnable):
                 n: each for n, each in schedule.tickets.items() if user in (each.owner, *settings.admins)
             }
             if number is not None and number not in visible:
-                raise CallerError(self._why_missing(user, number))
+                ticket = schedule.tickets.get(number) or self._archived_ticket(number)
+                if ticket is None or user not in (ticket.owner, *settings.admins):
+                    raise CallerError(self._why_missing(user, number))
+                visible[number] = ticket
             yield visible
+
+    def _archived_ticket(self, number: int) -> Ticket | None:
+        """Return the ticket of a run that has left the queue. Raises CallerError if it cannot be read."""
+        try:
+            return self._archive.find(number)
+        except (OSError, CommandError) as error:
+            raise CallerError(f"the hub cannot look up run {number}: {describe(error)}") from error
 
     def _why_missing(self, user: str, number: int) -> str:
         """Return the error message for a run that was deleted, does not exist, or belongs to another user."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from roleml.hub.at_hub.consent import describe_missing_consent, devices_without_consent
 from roleml.hub.common.messages import HUB, IDLE_S, LOCKED_OUT, OPEN, Activity, Assignment, CheckIn, Orders
+from roleml.hub.common.shortage import shortage_advice
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.library.caveats import SiteAbsence
 from roleml.library.conductor.fleet import FleetOptions
@@ -26,7 +27,7 @@ SLOWEST_BYTES_PER_S = 1000
 RETURN_S = 15.0
 #: A submission up to this size hardly delays a site: it takes 2 s at 256 kbit/s.
 SMALL_SUBMISSION_BYTES = 64 << 10
-#: The number of ended runs that are listed. The folders of older ones remain.
+#: The number of ended runs that stay in the queue. Older ones move to the `Archive`.
 KEPT_RUNS = 1000
 _STARTING = Activity()
 
@@ -78,6 +79,8 @@ class Ticket:
     #: the fitting sites that it has begun without, and those that it has ended without: see `SiteAbsence`
     began_without: dict[str, str] = field(default_factory=dict)
     ended_without: dict[str, str] = field(default_factory=dict)
+    #: see `smaller_run_advice`
+    smaller_run: str = ""
 
     @property
     def needed(self) -> int:
@@ -180,6 +183,11 @@ class Schedule:
     @property
     def open(self) -> list[Ticket]:
         return [each for each in self.tickets.values() if each.state in OPEN]
+
+    def invite(self, names: list[str]) -> None:
+        """Set the sites in the hub's file."""
+        self._has_news |= names != self.invited
+        self.invited = names
 
     def check_in(self, name: str, told: CheckIn, now: float) -> None:
         """Store the state that the site `name` has reported, and update the rosters of the open runs."""
@@ -318,7 +326,7 @@ class Schedule:
         return self._sort_machines(self._roster(ticket).due)
 
     def end(self, ticket: Ticket, state: str, reason: str, now: float) -> None:
-        """Give an open run its final state, and forget the oldest ended runs beyond `KEPT_RUNS`."""
+        """Give an open run its final state."""
         ticket.last = self.activity(HUB, ticket)
         if not ticket.last.has_all_sites:  # otherwise, a site has left only after its work
             ticket.ended_without = self._absent_hosts(ticket)
@@ -329,9 +337,15 @@ class Schedule:
         del self._rosters[ticket.number]
         self._ended.append(ticket)
         self._has_news = True
-        ended_numbers = [number for number, each in self.tickets.items() if each.state not in OPEN]
-        for number in ended_numbers[:-KEPT_RUNS]:
-            del self.tickets[number]
+
+    def surplus_tickets(self) -> list[Ticket]:
+        """Return the oldest ended runs beyond `KEPT_RUNS`."""
+        return [each for each in self.tickets.values() if each.state not in OPEN][:-KEPT_RUNS]
+
+    def forget(self, number: int) -> None:
+        """Remove an ended run from the queue, if it is there."""
+        self.tickets.pop(number, None)
+        self._has_news = True
 
     def take_ended(self) -> list[Ticket]:
         """Return the runs that have ended since the last call."""
@@ -506,6 +520,7 @@ class Schedule:
         if len(hosts) < ticket.needed:
             lack = f"it needs {counted(ticket.needed, 'site')}, and has {len(hosts)}"
             lack += self._describe_wishes(ticket) + self._describe_absent(ticket)
+            lack += self._describe_shortage(ticket)
             return "; ".join(filter(None, [lack, describe_missing_consent(roster.left_out)]))
         unapproved = roster.unapproved & devices
         if unapproved:
@@ -619,6 +634,19 @@ class Schedule:
         for name in names:
             by_reason.setdefault(self._why_absent(name, ticket).value, []).append(name)
         return "".join(f"; {reason}: {abbreviate_names(each)}" for reason, each in sorted(by_reason.items()))
+
+    def _describe_shortage(self, ticket: Ticket) -> str:
+        """If too few fitting sites have joined, name the invited ones, and say what else the run needs."""
+        asked = self._roster(ticket).asked
+        if not self.invited or len(asked) >= ticket.needed:
+            return ""
+        awaited = [
+            name for name in match_actors(self.invited, ticket.fleet.devices) if name not in self.members
+        ]
+        texts = [f"not joined: {abbreviate_names(awaited)}"] if awaited else []
+        fitting = len(asked) + len(awaited)
+        texts.append(shortage_advice(ticket.needed, fitting, len(self.invited), ticket.smaller_run))
+        return "".join(f"; {text}" for text in texts if text)
 
     def _has_room(self, ticket: Ticket, devices: set[str]) -> bool:
         """Return True if the hub and these sites can take the run beside those that they already have."""

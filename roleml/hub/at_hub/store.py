@@ -84,6 +84,8 @@ class Store:
         self._copies = [_Copy(place) for place in places]
         self._state = State()
         self._large_digests: set[str] = set()
+        #: False if `load` has found a place without a readable copy
+        self.has_all_copies = True
 
     def load(self) -> tuple[State, dict[str, Packed]]:
         """Return the newest state, and the submissions of its open runs by digest.
@@ -96,6 +98,7 @@ class Store:
         states = [state for state in map(_decode_state, stored) if state is not None]
         if stored and not states:
             raise CommandError("the hub's queue is damaged; restore its folder from a backup")
+        self.has_all_copies = len(states) == len(values)
         newest = max(states, key=lambda state: state.revision, default=State())
         self._state = State(revision=newest.revision)
         submissions = {}

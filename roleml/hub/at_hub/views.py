@@ -78,6 +78,12 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     )
 
 
+def hub_pause(schedule: Schedule) -> str:
+    """Return why the hub's own machine runs no server at the moment, or an empty text."""
+    hub = schedule.members.get(HUB)
+    return hub.told.paused if hub else ""
+
+
 def _absence_caveats(kind: CaveatKind, reasons: Mapping[str, str]) -> list[Caveat]:
     """Return one caveat for all sites with the same reason, given the reason of each absent site."""
     return merge_caveats(Caveat(kind, (reason,), (site,)) for site, reason in reasons.items())
@@ -122,6 +128,8 @@ def device_views(
 
 def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]:
     """Return the activity of each machine that a run waits for, or on which it is still stopping."""
+    if ticket.state == "queued" and hub_pause(schedule) and hub_pause(schedule) not in ticket.reason:
+        return {HUB: Activity()}
     if ticket.state != "running":
         known = [name for name in (HUB, *ticket.hosts.values()) if name in schedule.members]
         return {

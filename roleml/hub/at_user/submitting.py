@@ -37,6 +37,7 @@ from roleml.hub.at_user.short_form import SAMPLE_ADVICE, simulation_only_note
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import DeviceView, Overview, RunView
+from roleml.hub.common.shortage import shortage_advice, smaller_run_advice
 from roleml.hub.common.status_text import abbreviate_names, describe_classes
 from roleml.hub.common.submission import NoSampleError, Submission
 from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
@@ -46,6 +47,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
 
@@ -185,6 +187,17 @@ class Preparation:
             raise CommandError("\n  ".join([heading, *obstacles]))
         if obstacles:
             self._say("warning: these sites will refuse the training", *obstacles)
+        if training is not None:
+            self._warn_of_shortage(self.overview(client), training)
+
+    def _warn_of_shortage(self, hub: Overview, training: Submission) -> None:
+        """Warn if a training lacks sites. The hub would only say so after the study or survey."""
+        fleet = training.study.fleet
+        needed = fleet.at_least or 1
+        fitting = len(_matching_sites(hub, self._draft)) + len(match_actors(hub.invited, fleet.devices))
+        advice = shortage_advice(needed, fitting, len(hub.all_devices), smaller_run_advice(training.study))
+        if advice and fitting:  # without any site, the first run waits too, and says why
+            self._say(f"the training needs {counted(needed, 'site')}, and can have {fitting}", advice)
 
     def _after_survey(self, client: HubClient, survey: Submission) -> Submission | None:
         """Ask the sites for the format of a reader's samples, and return the training for that format."""

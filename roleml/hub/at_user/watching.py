@@ -52,7 +52,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                     for line in warnings.read_new(view):
                         say(line)
                 logs_due_s = monotonic() + LOGS_S
-            status = (view.state, view.reason, view.present, view.hanging, view.refusals)
+            status = (view.state, view.reason, view.present, view.hanging, view.refusals, _pauses(view))
             shows_batches = view.batches and monotonic() > batches_due_s
             if status != shown_status or view.position != shown_position or shows_batches:
                 batches_due_s = monotonic() + max(BATCHES_S, LEAST_SHARE * view.seconds)
@@ -70,11 +70,16 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     return view
 
 
+def _pauses(view: RunView) -> dict[str, str]:
+    """Return the paused machines that a run waits for, with their reasons. The hub may be among them."""
+    return {name: why for name, why in view.waiting.items() if why.startswith("paused")}
+
+
 def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     """Return a line with a run's state and position. With `explains`, add the causes of a delay or error."""
     head = "  ".join(filter(None, [view.state, *progress_cells(view), view.batches and f"({view.batches})"]))
     is_unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
-    if not (explains and is_unusual):
+    if not (explains and (is_unusual or _pauses(view))):
         return [head]
     if view.state == "finished":  # its processes end by themselves
         view = replace(view, waiting={})

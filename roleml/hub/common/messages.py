@@ -26,6 +26,8 @@ IDLE_S = 10.0
 FOLLOW_S = 5.0
 #: The start of `CheckIn.paused` if the broker refuses the machine's new connections.
 LOCKED_OUT = "it cannot log in at the broker"
+#: Its start outside of the machine's `hours`. Any other pause is a fault.
+OUTSIDE_HOURS = "it works "
 #: The most bytes of a file in one answer.
 CHUNK_BYTES = 4 << 20
 #: The most bytes of a submission in one answer.
@@ -252,11 +254,6 @@ class DeviceView:
     #: see `CheckIn.warning`
     warning: str = ""
 
-    @property
-    def is_locked_out(self) -> bool:
-        """True if the site is paused because the broker refuses its new connections."""
-        return self.detail.startswith(LOCKED_OUT)
-
 
 @dataclass(frozen=True)
 class Overview:
@@ -271,6 +268,8 @@ class Overview:
     stores_caveats: bool = False
     #: False for a hub whose runs lack the caveat that sites replace rare values
     knows_rare_values: bool = False
+    #: the reason why the hub's own machine runs no server at the moment, such as a full disk
+    paused: str = ""
 
     @property
     def all_devices(self) -> list[DeviceView]:

@@ -11,7 +11,7 @@ import hashlib
 import json
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -20,8 +20,13 @@ from typing import IO
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.site_use import Use
+from roleml.hub.common.status_text import abbreviate_names
 from roleml.shared.forks import close_in_forks
 from roleml.shared.posix import require_posix
+
+#: Events at the start of a hub: some events of a run are missing; and nothing can tell whether any are.
+GAP = "gap"
+UNVERIFIED = "unverified"
 
 
 @dataclass(frozen=True)
@@ -50,6 +55,15 @@ class Line:
     code_digest: str = ""
 
 
+def gap_warnings(lines: Iterable[Line]) -> list[str]:
+    """Return one warning about all runs that have a line `GAP`, or none."""
+    numbers = [str(line.number) for line in lines if line.event == GAP]
+    if not numbers:
+        return []
+    runs = f"{'runs' if numbers[1:] else 'run'} {abbreviate_names(numbers)}"
+    return [f"the audit log lacks events of {runs}: it was restored from a backup, cut off, or not writable"]
+
+
 class Record:
     """The lines of a record. Several threads and processes may use it.
 
@@ -72,9 +86,9 @@ class Record:
             return list(self._lines)
 
     def faults(self) -> list[str]:
-        """Return a sentence for each place at which the file is not as it was written."""
+        """Return a sentence for each place at which the file is not as it was written, or has gaps."""
         with self._up_to_date():
-            return list(self._faults)
+            return [*self._faults, *gap_warnings(self._lines)]
 
     def add(self, line: Line) -> None:
         """Append a line, and return when it is on the disk."""

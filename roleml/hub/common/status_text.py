@@ -143,11 +143,13 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
 
 
 def status_lines(overview: Overview) -> list[str]:
-    """Return the sites, and the runs that have not ended."""
+    """Return the sites, the runs that have not ended, and a pause of the hub."""
     runs = [run for run in overview.runs if run.state in OPEN]
     lines = device_table(overview.all_devices)
     if runs:
         lines += ["", *run_table(runs)]
+    if overview.paused:
+        lines += ["", printable(f"the hub is paused, so no run can go on: {overview.paused}")]
     return lines
 
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from roleml.hosting.foreground import NO_BROKER, describe
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.formats import checked_content
-from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.common.messages import HUB, OUTSIDE_HOURS, Activity, Assignment, from_mapping
 from roleml.hub.common.submission import Packed
 from roleml.hub.execution.login_watch import LoginWatch
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
@@ -232,13 +232,14 @@ class Supervisor:
             return fault
         settings = self._settings()
         if not settings.is_free(datetime.datetime.now()):
-            return f"it works {', '.join(settings.hours)}"
+            return OUTSIDE_HOURS + ", ".join(settings.hours)
+        least_mb = settings.min_free_mb or 1
         try:
-            is_full = shutil.disk_usage(self._folder).free < settings.min_free_mb * 1e6
+            is_full = shutil.disk_usage(self._folder).free < least_mb * 1e6
         except OSError as error:
             return explain(error)
         if is_full:
-            return f"its disk has less than {settings.min_free_mb} MB free"
+            return f"its disk has less than {least_mb} MB free"
         return ""
 
     def tend(self) -> None:

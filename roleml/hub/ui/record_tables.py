@@ -146,7 +146,7 @@ def line_table(lines: Sequence[Line]) -> list[str]:
     rows = [
         [
             _format_time(each.time, 19),
-            str(each.number),
+            str(each.number or ""),
             each.owner,
             each.name,
             each.event,
