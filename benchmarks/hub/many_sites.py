@@ -17,6 +17,7 @@ import contextlib
 import json
 import logging
 import multiprocessing
+import os
 import shutil
 import subprocess
 import sys
@@ -67,10 +68,13 @@ class Load(NamedTuple):
 
     site_bytes_per_minute: float
     hub_cores: float
+    #: On a machine that is too slow for so many sites, this is below one for each site in `IDLE_S`.
+    check_ins_per_s: float
 
 
 def host_sites(url: str, folder: Path, names: Sequence[str], rules: dict[str, Any]) -> None:
     """Let sites stand by in this process until it is ended. No run chooses them, so they start no process."""
+    os.setsid()  # Linux divides the processors among sessions, and these stand for other machines
     logging.disable(logging.WARNING)
     for name in names:
         settings = DeviceSettings(name=name, folder=str(folder / name), **rules)
@@ -140,6 +144,7 @@ class Study(contextlib.ExitStack):
     def measure(self, seconds: float) -> Load:
         """Follow the first run for this time, once the effects of the last change have passed."""
         time.sleep(IDLE_S)
+        first_check_ins = self._count_check_ins()
         began_s = time.monotonic()
         first_bytes = self._line.down.nbytes
         first_cpu_s = sum(self._hub.cpu_times()[:2])
@@ -147,11 +152,17 @@ class Study(contextlib.ExitStack):
         passed_s = time.monotonic() - began_s
         nbytes = self._line.down.nbytes - first_bytes
         cpu_s = sum(self._hub.cpu_times()[:2]) - first_cpu_s
+        check_ins = self._count_check_ins() - first_check_ins
         if view.state not in OPEN or view.refusals or not self._has_all_sites():
             raise RuntimeError(f"the run has ended, or sites have left it: {view}")
-        load = Load(60 * nbytes / passed_s, cpu_s / passed_s)
+        load = Load(60 * nbytes / passed_s, cpu_s / passed_s, check_ins / passed_s)
         print(f"{len(self._names)} sites, {view.state}: {load}", file=sys.stderr)
         return load
+
+    def _count_check_ins(self) -> int:
+        actor: Any = self._client.base
+        hub = actor.reports_of(["hub"], TIMEOUT_S)["hub"]
+        return int(hub["roles"]["hub"]["durations"]["check-in"]["number"])
 
     def _make_keys(self) -> None:
         """Give the hub all keys at once. One machine is too slow to let each site store each new key."""
@@ -216,7 +227,7 @@ def compare(count: int, seconds: float) -> Iterator[Row]:
             f"a run {state}: cores of the hub with {count:,} sites",
             many.hub_cores,
             0.3,
-            f"{many.hub_cores:.3f}, and {few.hub_cores:.3f} with {FEW_SITES} sites",
+            f"{many.check_ins_per_s:.0f} check-ins/s; {few.hub_cores:.3f} cores with {FEW_SITES} sites",
             comparable=False,
         )
 

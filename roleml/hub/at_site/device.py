@@ -36,7 +36,7 @@ from roleml.hub.site_rules.censor import public_check_in
 from roleml.hub.site_rules.description import describe_site
 from roleml.hub.site_rules.keyring import Keyring
 from roleml.hub.site_rules.policy import judge_run, refusal_reason
-from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.shared.build import version_with_commit
 from roleml.shared.interfaces import Runnable
@@ -116,6 +116,7 @@ class Device(Role, Runnable):
         self._parts.on_change = self._wake.set
         retry_s = BUSY_S
         while not self._ended:
+            decisions = self._owner_decisions()
             try:
                 pause_s = self._check_in_if_due()
                 retry_s = BUSY_S
@@ -125,9 +126,27 @@ class Device(Role, Runnable):
                 pause_s = retry_s
                 retry_s = min(2 * retry_s, IDLE_S)
             self._store_for_trials(self._unapproved)
-            self._wake.wait(pause_s)
-            self._wake.clear()
+            self._pause(pause_s, decisions)
         self._store_for_trials([])  # the settings may change while the site is off
+
+    def _pause(self, seconds: float, decisions: object) -> None:
+        """Wait until this role is woken. While the site has runs, also watch for new `_owner_decisions`."""
+        end_s = time.monotonic() + seconds
+        step_s = BUSY_S if self._judged else IDLE_S
+        while not self._wake.wait(min(step_s, end_s - time.monotonic())):
+            if time.monotonic() >= end_s or self._owner_decisions() != decisions:
+                break
+        self._wake.clear()
+
+    def _owner_decisions(self) -> object:
+        """Return a value that changes when the owner edits the settings, or decides about a run or keys."""
+        versions: list[object] = [self._settings()]
+        if self._record is not None:
+            for path in (self._record.file, self._record.folder / OWN_KEYS):
+                with suppress(OSError):
+                    stat = path.stat()
+                    versions += [stat.st_size, stat.st_mtime_ns]
+        return versions
 
     def _check_in_if_due(self) -> float:
         """Look for changes at this site, check in if that is due, and return the time until the next look."""
@@ -139,7 +158,7 @@ class Device(Role, Runnable):
             passed_s = time.monotonic() - self._told_s
             interval_s = check_in_interval_s(self.profile.name, self._orders, self._told, state, passed_s)
             if passed_s < interval_s:
-                return min(interval_s - passed_s, BUSY_S if self._judged or state.parts else IDLE_S)
+                return interval_s - passed_s
         self._must_check_in = False
         orders = self._check_in()
         if not orders.refusal:

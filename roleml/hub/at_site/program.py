@@ -7,6 +7,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, TypeVar
@@ -63,10 +64,15 @@ class ReloadingSettings(Generic[S]):
         #: the error in the file, and the time at which it was first seen to be missing or without text
         self._error = ""
         self._gone_s = math.inf
+        #: the file's time of change, while the settings are those of the file
+        self._valid_since: int | None = None
 
     def __call__(self) -> S:
         if self._file is None:
             return self._settings
+        with suppress(OSError):  # without the lock, at which the check-ins of a large hub would queue up
+            if self._file.stat().st_mtime_ns == self._valid_since:
+                return self._settings
         with self._lock:
             before = self._error, self._changed
             try:
@@ -74,6 +80,7 @@ class ReloadingSettings(Generic[S]):
             except (OSError, CommandError, ConfigError) as error:
                 self._error = str(error)
             fault = self._error
+            self._valid_since = None if fault or self._gone_s < math.inf else self._changed
             is_news = (self._error, self._changed) != before
         if is_news and fault:
             logger.warning("pausing until %s is valid: %s", self._file, fault)
