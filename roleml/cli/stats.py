@@ -57,7 +57,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     data, given = given_data(arguments.sources), given_flags(arguments, STUDY.fields)
     try:
-        if str(data).endswith((".yaml", ".yml")):
+        if str(data).lower().endswith((".yaml", ".yml")):
             experiment = read_experiment(str(data), None, settings=given)
         else:
             experiment = experiment_of(STUDY, data=data, **given)

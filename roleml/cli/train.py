@@ -52,7 +52,7 @@ def _add_options(parser: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Run the training, and return the exit code."""
     data = given_data(arguments.sources)
-    if str(data).endswith((".yaml", ".yml")):
+    if str(data).lower().endswith((".yaml", ".yml")):
         raise CommandError(f"{data} is a configuration; run it with 'roleml simulate {data}'")
     say_reading(arguments)
     from roleml.core.builders.errors import ConfigError

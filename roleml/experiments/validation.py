@@ -65,11 +65,13 @@ def validate(experiment: Experiment, output: Path | None = None) -> Validated:
     Raises:
         ConfigError: options do not fit each other, the data or the model.
     """
+    from roleml.experiments.checks.extras import require_extras
     from roleml.experiments.short_form.compiler import compile_run  # needs NumPy
     from roleml.experiments.short_form.expansion import planning
     from roleml.experiments.short_form.look import decide
 
     experiment, short, earlier = _options_and_earlier_decisions(experiment, output)
+    require_extras(short, experiment.path.parent, experiment.marks)
     with planning(short, experiment.path.parent, experiment.marks, decisions=earlier) as plan:
         if not experiment.is_expanded:
             decisions = decide(plan, short)
@@ -97,6 +99,7 @@ def _options_and_earlier_decisions(
 
 def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Validated:
     """Check the roles and the model of a compiled experiment, and collect the warnings."""
+    from roleml.experiments.checks.inputs import input_warnings
     from roleml.experiments.checks.trial import model_warnings, try_model  # needs NumPy
     from roleml.experiments.short_form.batch_fields import drop_last_warnings
     from roleml.experiments.short_form.stack import check_stack
@@ -111,6 +114,8 @@ def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Valid
     model = None
     partial = False
     warnings = [*plan.warnings, *omitted_reader_warnings(plan.given, plan.folder)]
+    if not experiment.overridden_roles:
+        warnings += input_warnings(plan, plan.data)
     description = replace(experiment.description, changes_test=plan.changes_test)
     if not uses_columns(short) and not plan.options.test_only:
         sample = None
@@ -151,6 +156,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
     The number of sites is not known yet, so an option is only refused if more sites would not help.
     `sample` has the submitter's data, if there are any.
     """
+    from roleml.experiments.checks.inputs import input_warnings
     from roleml.experiments.checks.trial import model_warnings, try_model_on_cpu
     from roleml.library.models.arrays import named
 
@@ -171,7 +177,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
         _check_roles(experiment.with_config(config), short)
     if short is not None:
         model = try_model_on_cpu(plan, description, None if experiment.overridden_roles else sample)
-        for text in model_warnings(plan, description, model, sample):
+        for text in (*input_warnings(plan, sample), *model_warnings(plan, description, model, sample)):
             logger.warning("%s", text)
         if model is not None and plan.options.model is not None:
             description = replace(description, parameter_names=list(named(model.get_params())))

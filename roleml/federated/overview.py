@@ -150,7 +150,7 @@ class Overview:
 
     def _setup_lines(self) -> Iterator[Line]:
         """Yield all lines of the summary before a run: data, model, rounds, devices, notes and warnings."""
-        yield from self._data_lines()
+        yield from (line for line in self._data_lines() if line[1] not in self._validated.warnings)
         yield from self._training_lines()
         yield from self._accelerator_lines()
         yield from self._device_lines()

@@ -356,7 +356,7 @@ def named_values(texts: Iterable[str]) -> dict[str, Any]:
 def similar_file(path: Path) -> str:
     """Return the end of an error message about a missing file, with the name of a similar one."""
     try:
-        names = [each for each in path.parent.iterdir() if each.suffix in (".yaml", ".yml", ".json")]
+        names = [each for each in path.parent.iterdir() if each.suffix.lower() in (".yaml", ".yml", ".json")]
     except OSError:
         return ""
     near = nearest(path.stem, [each.stem for each in names])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -9,9 +10,11 @@ import pytest
 from sklearn.metrics import f1_score
 
 from roleml import federated
+from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_user.object_source import source_of_objects
 from roleml.library.models.keras import KerasModel
 from roleml.shared.usage import CommandError
+from tests.federated.photos import write_photos
 from tests.frameworks.keras_models import build, keras
 from tests.frameworks.samples import (
     CLIENTS,
@@ -413,3 +416,46 @@ def test_sample_weights_and_several_inputs_are_refused_by_name() -> None:
         for several in ((inputs, y), [(inputs, y)] * 2):
             with pytest.raises(ValueError, match="several inputs"):
                 federated.train(build, several, quiet=True)
+
+
+def with_preprocess_input() -> Any:
+    pixels = keras.Input((16, 16, 3))
+    scaled = keras.applications.mobilenet_v2.preprocess_input(pixels)
+    colours = keras.layers.GlobalAveragePooling2D()(scaled)
+    model = keras.Model(pixels, keras.layers.Dense(3, "softmax", kernel_initializer="zeros")(colours))
+    model.compile(keras.optimizers.SGD(0.5), "sparse_categorical_crossentropy", metrics=["accuracy"])
+    return model
+
+
+def test_the_advice_on_size_and_pixels_leads_to_the_weights_of_keras(tmp_path: Path, caplog: Any) -> None:
+    x, y = write_photos(tmp_path / "photos")
+    expected = fit(with_preprocess_input(), (x, y))
+    with pytest.raises(ConfigError, match="write 'size: 16'"):
+        train_in_order(with_preprocess_input(), tmp_path / "photos", clients=1)
+    options = {"size": 16, "clients": 1, "rounds": 1}
+    for data in (tmp_path / "photos", (x, y)):
+        train_in_order(with_preprocess_input(), data, **options)
+        assert "'scale_pixels: false'" in caplog.text
+        caplog.clear()
+        run = train_in_order(with_preprocess_input(), data, scale_pixels=False, **options)
+        assert "scale_pixels" not in caplog.text
+        assert_same(run.model, expected)
+    if keras.backend.backend() == "torch":  # FedProx trains it as a torch module
+        train_in_order(with_preprocess_input, (x, y), algorithm="fedprox", **options)
+        assert "'scale_pixels: false'" in caplog.text
+
+
+def test_the_advice_on_class_weights_leads_to_the_weights_of_keras(tmp_path: Path) -> None:
+    weights = {0: 5.0, 1: 1.0, 2: 0.5}
+    x, y = write_photos(tmp_path / "photos")
+    with pytest.raises(ConfigError, match=r"'fit' that calls model\.train_on_batch"):
+        train_in_order(with_preprocess_input(), [(x, y)], class_weight=weights)
+
+    def weighted_fit(model: Any, batches: Any) -> None:
+        for x, y in batches:
+            model.train_on_batch(x, y, class_weight=weights)
+
+    run = train_in_order(with_preprocess_input(), [(x, y)], fit=weighted_fit, scale_pixels=False, rounds=1)
+    expected = with_preprocess_input()
+    expected.fit(x, y, batch_size=8, shuffle=False, class_weight=weights, verbose=0)
+    assert_same(run.model, expected)

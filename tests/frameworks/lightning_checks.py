@@ -477,3 +477,33 @@ def test_batches_from_disk_are_read_once_for_the_same_scores(module: Any) -> Non
     measuring = Measuring(["f1"])
     assert measuring.here(model, from_disk, "test") == measuring.here(model, batches, "test")
     assert from_disk.passes == 1
+
+
+class WithHelper(mine.OneCycle):
+    """Its validation reaches the optimiser and the scheduler only through another method."""
+
+    def configure_optimizers(self) -> Any:
+        optimizers, schedulers = super().configure_optimizers()
+        self.cycle = schedulers[0]["scheduler"]
+        return optimizers, schedulers
+
+    def adapt(self) -> float:
+        optimizer = self.trainer.optimizers[0]
+        assert self.optimizers().optimizer is optimizer
+        assert self.lr_schedulers() is self.cycle
+        self.net[2].bias.grad = torch.ones(3)
+        optimizer.step()
+        optimizer.zero_grad()
+        self.cycle.step()
+        return float(optimizer.param_groups[0]["max_lr"])
+
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log_dict({"val_loss": 1.0, "val_rate": self.adapt()})
+
+
+def test_a_helper_of_the_validation_gets_optimisers_and_leaves_the_training_alone() -> None:
+    model = LightningModel(module=WithHelper, shape=[4], outputs=3, max_epochs=2)
+    for _ in range(2):
+        assert model.test(list(loader(CLIENTS[0])))["rate"] == pytest.approx(0.1)
+        model.train(list(loader(CLIENTS[0])))
+    torch.testing.assert_close(model.module.state_dict(), fit(mine.OneCycle(), CLIENTS[0], 2).state_dict())

@@ -81,7 +81,9 @@ def run(arguments: argparse.Namespace) -> int:
     from roleml.cli.remote.listeners import LogListener
 
     named = Path(arguments.config or "")
-    if arguments.config and (named.is_dir() or not (named.exists() or named.suffix in (".yaml", ".yml"))):
+    if arguments.config and (
+        named.is_dir() or not (named.exists() or named.suffix.lower() in (".yaml", ".yml"))
+    ):
         _show_saved(arguments)
         return 0
     listener, expected = LogListener(), expected_actors(arguments)

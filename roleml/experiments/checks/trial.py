@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from roleml.core.actor import rng_state
+from roleml.experiments.checks.inputs import hidden_labels_warning
 from roleml.experiments.short_form.description import Description, MethodDescription
 from roleml.experiments.short_form.models import build_once, trial_of
 from roleml.experiments.short_form.plan import Plan
@@ -52,7 +54,10 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
             if plan.decisions.seed is None:  # a resumed run's algorithm gets its rules from the checkpoint
                 _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
             if method.metric is not None and data is not None and data.size("validation"):
-                _require_metric(plan, method, (stand_in or model).test(list(data.first_batch("validation"))))
+                advice = hidden_labels_warning(plan, data)
+                with noted(advice) if advice else nullcontext():
+                    metrics = (stand_in or model).test(list(data.first_batch("validation")))
+                _require_metric(plan, method, metrics)
             if data is not None and data.source.datasets is not None and not plan.options.script:
                 # the user's own test may need a whole part, as an AUC needs both classes
                 has_own_test = choice.framework.has_own_loop or plan.options.evaluate

@@ -124,7 +124,7 @@ def _pattern_of_actors(pattern: str, actors: list[str], actor_by_name: Mapping[s
 
 
 def _is_yaml_path(value: Any) -> bool:
-    return isinstance(value, str) and value.endswith((".yaml", ".yml"))
+    return isinstance(value, str) and value.lower().endswith((".yaml", ".yml"))
 
 
 def _is_one_device(value: str | Mapping[str, Any]) -> bool:

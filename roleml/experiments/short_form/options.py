@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 
 #: the name of the section
 FEDERATED = "federated"
+_CLASS_WEIGHT_ADVICE = (
+    "for Keras, pass a function 'fit' that calls model.train_on_batch(x, y, class_weight=...) for each "
+    "batch. For torch, pass nn.CrossEntropyLoss(weight=...) as 'loss'. An estimator has its own class_weight"
+)
 _SCHEDULE_TYPES = "str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float]"
 
 
@@ -525,6 +529,10 @@ def check_options(config: Mapping[str, Any], marks: Marks | None = None) -> None
     """
     problems = Problems(marks)
     form = form_of(config)
+    if form is TRAINING and isinstance(config[form.name], Mapping):
+        for key in sorted(config[form.name].keys() & {"class_weight", "class_weights"}):
+            problems.add((form.name, key), f"unknown key {key!r}; {_CLASS_WEIGHT_ADVICE}", UnknownKeyError)
+        problems.raise_if_any()
     form.check(config[form.name], (form.name,), problems)
     problems.raise_if_any()
     if config[form.name].get("resume") and config[form.name].get("checkpoint") is None:

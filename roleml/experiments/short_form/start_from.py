@@ -25,7 +25,7 @@ from roleml.shared.errors import option_error
 from roleml.shared.named import as_plain, with_objects
 
 #: the options that decide which numbers a model gets for a sample
-_PREPROCESSING_OPTIONS = ("normalize", "size", "grey", "pixel_range")
+_PREPROCESSING_OPTIONS = ("normalize", "size", "grey", "pixel_range", "scale_pixels")
 #: a function that reads the new run's data with some options
 ReadData = Callable[[Mapping[str, Any]], Data]
 
@@ -228,11 +228,9 @@ class EarlierModel:
         Add a warning for each such option that the user has set differently, and for missing `transforms`.
         """
         options = dict(user_options)
+        implied = {"normalize": bool(self.schema.inputs), "scale_pixels": True}
         for name in _PREPROCESSING_OPTIONS:
-            if name == "normalize":
-                default = bool(self.schema.inputs)
-            else:
-                default = getattr(DataOptions, name)
+            default = implied.get(name, getattr(DataOptions, name))
             earlier = self._options.get(name, default)
             if name not in user_options and earlier != default:
                 options[name] = earlier

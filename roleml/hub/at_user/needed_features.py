@@ -34,6 +34,7 @@ def needed_features(
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
+        "scale_pixels": any(options.get("scale_pixels") is not None for options in readings_in(roles)),
         "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),
         "secret augmentation": any(_augments_records_without_workers(role, draws=draws) for role in roles),
         "stored streams": sampled is not None and sampled.needs_stored_streams,

@@ -40,6 +40,7 @@ Packed = bytes | memoryview
 FEATURES = (
     "reader",
     "loader_workers",
+    "scale_pixels",
     "test_only",
     "weights",
     "objects",

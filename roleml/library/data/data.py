@@ -326,11 +326,7 @@ class Data:
         if self.options.schema and len(schema.target_mean) == 1 and self.size():  # its mean is of other data
             schema = replace(schema, target_mean=[float(self.targets.y[self.indices()].mean(dtype=float))])
         notes = [*self.source.notes[:10], *self.targets.notes, *self._dataset_notes(), *self.leaks]
-        loader_batch_size = self.source.batch_size
-        if loader_batch_size not in (None, self.options.batch_size):
-            notes.append(
-                f"the loader's batch size is not used; for its batches, add 'batch_size: {loader_batch_size}'"
-            )
+        notes += self.loader_notes
         return [
             *describe(Path(self.name).name or self.name, self.source, schema, self.parts),
             *(("note", note) for note in notes),
@@ -427,6 +423,14 @@ class Data:
         if datasets.are_streams and not any(each.may_shuffle for each in datasets.of_streams):
             return False
         return self.options.shuffle or self.holds_out_samples
+
+    @property
+    def loader_notes(self) -> list[str]:
+        """A note if the training does not keep the batch size of its loader."""
+        own_size = self.source.batch_size
+        if own_size in (None, self.options.batch_size):
+            return []
+        return [f"the loader's batch size is not used; for its batches, add 'batch_size: {own_size}'"]
 
     @property
     def batch_notes(self) -> list[str]:

@@ -21,7 +21,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.batches import combine, sampler_for
 from roleml.library.data.datasets import MissingItemError
 from roleml.library.data.mask_augmentation import augment_with_target, is_image_target, misalignment_warnings
-from roleml.library.data.options import BatchOptions, ReadOptions, listed
+from roleml.library.data.options import BatchOptions, DataOptions, ReadOptions, listed
 from roleml.library.data.pickling import SHARED_FROM_BYTES
 from roleml.library.data.schema import Schema
 from roleml.library.data.sources import Array, Source, extra
@@ -62,7 +62,7 @@ def workers_for(source: Source, indices: Array, options: ReadOptions) -> Workers
 class BatchTransform:
     """The last preprocessing steps for a batch: augmentation, other transforms, and normalisation."""
 
-    def __init__(self, schema: Schema, part: str, options: BatchOptions) -> None:
+    def __init__(self, schema: Schema, part: str, options: DataOptions) -> None:
         """Build the transforms that the options set for the split `part`.
 
         Only "train" is augmented. `schema` has the means and standard deviations for normalisation.
@@ -76,6 +76,8 @@ class BatchTransform:
         self._transforms = list(map(_build_transform, specs))
         self.types = tuple(map(type, self._transforms))
         self._schema = schema
+        #: torchvision's transforms of colours cut floats off at 1, so all transforms get pixels from 0 to 1
+        self._white = options.white_level
         self._augment_count = len(specs) - len(listed(transforms))
 
     def pair(self, x: Array, y: Array) -> tuple[Array, Array]:
@@ -90,14 +92,14 @@ class BatchTransform:
         is_mask = self._schema.task != "regression"
         samples = []
         labels = []
-        for sample, label in zip(x, y, strict=True):
+        for sample, label in zip(self._to_unit_range(x), y, strict=True):
             with noted(
                 f"'augment' gets a sample of the shape {sample.shape} with its target of {label.shape}"
             ):
                 moved = augment_with_target(augmentations, sample, label, is_mask=is_mask)
             samples.append(self._apply_transforms(moved[0], other_transforms))
             labels.append(moved[1])
-        return self._normalise(np.stack(samples)), np.stack(labels)
+        return self._normalise(self._from_unit_range(samples)), np.stack(labels)
 
     def warnings(self, sample_shape: tuple[int, ...], label_shape: tuple[int, ...]) -> list[str]:
         """Return warnings about transforms that may move an image's pixels but not those of its
@@ -110,8 +112,16 @@ class BatchTransform:
     def __call__(self, x: Array) -> Array:
         """Apply the transforms to each sample of the batch `x`, and normalise the result."""
         if self._transforms:
-            x = np.stack([self._apply_transforms(sample, self._transforms) for sample in x])
+            x = self._to_unit_range(x)
+            x = self._from_unit_range([self._apply_transforms(sample, self._transforms) for sample in x])
         return self._normalise(x)
+
+    def _to_unit_range(self, x: Array) -> Array:
+        return x if self._white == 1 else x / self._white
+
+    def _from_unit_range(self, samples: Sequence[Array]) -> Array:
+        x = np.stack(samples)
+        return x if self._white == 1 else x * self._white
 
     def _normalise(self, x: Array) -> Array:
         """Standardise each channel of a batch if the schema has means, and return a contiguous array."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -41,6 +42,8 @@ class _Samples:
     pairs: Callable[[Array], tuple[Any, list[Any]]] | None = None
     groups: Array | None = None
     times: Array | None = None
+    #: True if the samples are images that `_stack_samples` scales
+    has_pixels: bool = False
 
 
 def read_objects(pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules | None = None) -> Source:
@@ -88,11 +91,14 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules
         if datasets is not None:
             datasets.offsets = np.cumsum([0, *(each.size for each in sample_sets)])[itemised]
         source = _concatenate_samples(pieces, sample_sets, options, datasets)
+        source.has_pixels = any(each.has_pixels for each in sample_sets)
         arrays = (content[0] for content in contents if isinstance(content, tuple))
-        if not options.pixel_range and (
-            any(map(_is_integer_image_batch, arrays)) or (datasets and datasets.has_pixels)
-        ):
-            source.notes.append("the model gets the pixels as floats from 0 to 1; else set 'raw'")
+        has_integers = any(map(_is_integer_image_batch, arrays)) or (datasets and datasets.has_pixels)
+        if has_integers and not options.pixel_range and options.scale_pixels is None:
+            source.notes.append(
+                "the model gets the pixels as floats from 0 to 1; else set 'raw' or 'scale_pixels'"
+            )
+    source.field_options = {name for content in contents for name in _field_options_for(content, options)}
     source.datasets = datasets
     if datasets is not None and datasets.missing:
         source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
@@ -105,6 +111,17 @@ def read_objects(pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules
             "by", f"is {options.by!r}, but the data have no columns; pass a list of the clients' data"
         )
     return source
+
+
+def _field_options_for(data: Any, options: ReadOptions) -> list[str]:
+    """Return the names of the options that select fields of an object. Arrays have no fields."""
+    if isinstance(data, tuple) or (is_array(data) and not hasattr(data, "column_names")):
+        return []
+    column = None if is_itemised(data, options) else image_column(data)
+    if column is None:
+        return ["target", "columns" if options.columns else "text"]
+    of_images = [name for name in ("columns", "files") if listed(getattr(options, name)) == [column]]
+    return ["target", "by", *of_images]
 
 
 def _source_for_prediction(pieces: Sequence[Piece], datasets: Datasets, options: ReadOptions) -> Source:
@@ -228,7 +245,7 @@ def _concatenate_samples(
     if datasets is None:
         first = joined.first_sample(first_indices)
     else:
-        form = (datasets.layout, options.size, options.grey, str(options.pixel_range))
+        form = (datasets.layout, options.size, options.grey, options.white_level, str(options.pixel_range))
         if form not in datasets.findings:
             with rng_state.seeded("data"):
                 datasets.findings[form] = datasets.workers().call(joined.first_sample, first_indices)
@@ -353,7 +370,7 @@ def _wrap_object(data: Any, options: ReadOptions) -> _Samples:
         x, y = data
         if y is x and _is_integer_image_batch(x):  # an autoencoder's target is its input
             y = _stack_samples(x, options)
-        return _wrap_arrays(x, y)
+        return replace(_wrap_arrays(x, y), has_pixels=_has_pixels(x))
     column = image_column(data)
     if column:
         return _wrap_hugging_face_images(data, column, options)
@@ -364,7 +381,9 @@ def _wrap_object(data: Any, options: ReadOptions) -> _Samples:
     pairs = (_split_stream_item(item, options) for item in data)
     if not hasattr(data, "batch_sampler"):  # single samples become batches of one
         pairs = (([x], [y]) for x, y in pairs)
-    return _wrap_arrays(*collect_batches(pairs, options))
+    first = list(islice(pairs, 1))
+    samples = _wrap_arrays(*collect_batches(chain(first, pairs), options))
+    return replace(samples, has_pixels=any(_has_pixels(x) for x, _ in first))
 
 
 def _wrap_arrays(x: Any, y: Any) -> _Samples:
@@ -400,7 +419,12 @@ def _wrap_dataset(datasets: Datasets, dataset_index: int) -> _Samples:
     pairs = partial(datasets.read_pairs, dataset_index)
     labels = datasets.labels[dataset_index]
     return _Samples(
-        len(labels), partial(_inputs_of, pairs), labels, datasets.classes(dataset_index), pairs=pairs
+        len(labels),
+        partial(_inputs_of, pairs),
+        labels,
+        datasets.classes(dataset_index),
+        pairs=pairs,
+        has_pixels=datasets.has_pixels,
     )
 
 
@@ -430,7 +454,12 @@ def _wrap_hugging_face_images(dataset: Any, column: str, options: ReadOptions) -
         classes = None
     owners = dataset[options.by] if options.by else None
     samples = _Samples(
-        len(dataset), lambda indices: dataset[indices.tolist()][column], labels, classes, owners
+        len(dataset),
+        lambda indices: dataset[indices.tolist()][column],
+        labels,
+        classes,
+        owners,
+        has_pixels=True,
     )
     keys = [*listed(options.group), *listed(options.time_column)]
     if keys:
@@ -486,7 +515,7 @@ def _as_label_array(values: Any, classes: list[str] | None) -> Array:
 def _stack_samples(samples: Any, options: ReadOptions) -> Array:
     """Stack arrays, tensors, Pillow images or strings into one array of float32, int64 or strings.
 
-    Images with integer pixels are scaled to [0, 1].
+    Images with integer pixels go from 0 to the `white_level` of the options.
     """
     if type(samples) is np.ndarray and samples.dtype == np.float32 and samples.ndim > 1:
         return samples
@@ -508,11 +537,19 @@ def _stack_samples(samples: Any, options: ReadOptions) -> Array:
         else:
             pixel_range = None
         black, white = np.array(pixel_range or (0, np.iinfo(x.dtype).max), np.float32)
-        x = ((x - black) / (white - black)).clip(0, 1)
+        x = ((x - black) / np.float32((white - black) / options.white_level)).clip(0, options.white_level)
     try:
         return x.astype(np.int64 if x.dtype.kind in "iu" else np.float32, copy=False)
     except (TypeError, ValueError) as error:
         raise ValueError(f"x needs numbers ({error}); pass a DataFrame, which may have categories") from None
+
+
+def _has_pixels(samples: Any) -> bool:
+    """Return True for an array or a list of images that are Pillow's, or have whole numbers as pixels."""
+    if not isinstance(samples, list) or not samples:
+        return _is_integer_image_batch(samples)
+    first = samples[0]
+    return hasattr(first, "getbands") or (is_array(first) and _is_integer_image_batch(as_array(first)[None]))
 
 
 def _is_integer_image_batch(x: Any) -> bool:

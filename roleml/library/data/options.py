@@ -216,6 +216,14 @@ class ReadOptions:
             in_tests="used",
         ),
     ] = None
+    scale_pixels: Annotated[
+        bool | None,
+        Option(
+            "false leaves pixels from 0 to 255, for a model that scales them itself; by default 0 to 1",
+            group=HelpGroup.IMAGES,
+            in_tests="used",
+        ),
+    ] = None
     keep: Annotated[
         bool, Option("keep up to 256 MB of scaled images in memory", group=HelpGroup.IMAGES, in_tests="used")
     ] = True
@@ -255,6 +263,11 @@ class ReadOptions:
             minimum=0,
         ),
     ] = None
+
+    @property
+    def white_level(self) -> int:
+        """The value that a model gets for a white pixel."""
+        return 255 if self.scale_pixels is False else 1
 
 
 @dataclass(frozen=True, kw_only=True)

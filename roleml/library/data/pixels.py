@@ -1,4 +1,4 @@
-"""Images as arrays from 0 to 1, whatever their format. Needs the extra `images` (Pillow)."""
+"""Images as arrays of floats, whatever their format. Needs the extra `images` (Pillow)."""
 
 from __future__ import annotations
 
@@ -56,8 +56,10 @@ class ImageFiles:
         self._cached: dict[int, Array] = {}
 
     def __call__(self, indices: Array) -> Array:
-        """Return the images with these indices as one float32 array `(n, channels, size, size)` in [0, 1]."""
-        return np.stack([_scale_to_unit_range(self._resized_pixels(index)) for index in indices.tolist()])
+        """Return the images with these indices as one float32 array `(n, channels, size, size)`."""
+        return np.stack(
+            [_as_floats(self._resized_pixels(index), self._options) for index in indices.tolist()]
+        )
 
     def check(self, source: Source) -> None:
         """Decode each image once, mark the unreadable ones as left out in `source`, and add warnings there.
@@ -147,8 +149,8 @@ def is_image(file: Path) -> bool:
 
 
 def as_pixels(image: Image.Image, options: ReadOptions) -> Array:
-    """Crop and resize a Pillow image to a float32 array `(channels, size, size)` with values in [0, 1]."""
-    return _scale_to_unit_range(_crop_and_resize(with_bit_depth(image), options, "an image"))
+    """Crop and resize a Pillow image to a float32 array `(channels, size, size)`."""
+    return _as_floats(_crop_and_resize(with_bit_depth(image), options, "an image"), options)
 
 
 def images_for_prediction(given: Any, options: ReadOptions, others: Collection[str]) -> Array | None:
@@ -192,11 +194,11 @@ def _upright(image: Image.Image) -> Image.Image:
     return image
 
 
-def _scale_to_unit_range(pixels: Array) -> Array:
-    """Convert uint8 pixels to float32 in [0, 1]. Return floating-point pixels unchanged."""
+def _as_floats(pixels: Array, options: ReadOptions) -> Array:
+    """Convert uint8 pixels, or floats in [0, 1], to floats from 0 to the `white_level` of the options."""
     if pixels.dtype == np.uint8:
-        return np.asarray(pixels / np.float32(255))
-    return pixels
+        return np.asarray(pixels / np.float32(255 / options.white_level))
+    return pixels * options.white_level
 
 
 def _crop_and_resize(image: Picture, options: ReadOptions, name: object) -> Array:

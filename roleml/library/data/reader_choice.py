@@ -41,7 +41,12 @@ from roleml.library.data.object_reader import image_column, is_itemised, read_ob
 from roleml.library.data.options import PARTS, DataOptions
 from roleml.library.data.site_rules import refuse_column_rule
 from roleml.library.data.sources import Piece, Source, extra
-from roleml.library.data.streams import UnreadStreamsError, is_stream, with_stored_streams
+from roleml.library.data.streams import (
+    UnreadStreamsError,
+    explain_missing_worker,
+    is_stream,
+    with_stored_streams,
+)
 from roleml.library.data.strings import name_of, some
 from roleml.library.data.tables.formats import FORMATS, as_cell, columns_of, has_images, is_frame, suffix_of
 from roleml.library.data.tables.source import IMAGE_SUFFIXES, read_tables
@@ -58,8 +63,11 @@ _UNUSED_IMAGES = "the images beside the table are not used; if a column has thei
 _TWO_TABLES = "for (train, test), write {'train': train, 'test': test}, and for two clients a list"
 
 _BUILT_IN = ("digits", "mnist")
+#: Many other files have these suffixes, so they only count as tables in a folder without other data.
+_UCI_SUFFIXES = (".data", ".dat")
 
 
+@explain_missing_worker()
 def open_source(
     source: Any,
     options: DataOptions,
@@ -616,7 +624,7 @@ def _expand_folder(root: Path, options: DataOptions, warnings: list[str]) -> lis
         if tables and len(images) >= 10 * len(tables) and not options.columns:
             warnings.append(_UNUSED_IMAGES)
     else:
-        tables = tables or readable
+        tables = tables or readable or [file for file in files if suffix_of(file) in _UCI_SUFFIXES]
     if not tables:
         return [Piece(root)]
     stems = (re.sub(r"(-\d+-of-\d+.*)?\.\w+$", "", file.name.removesuffix(".gz")) for file in tables)

@@ -72,6 +72,10 @@ class Source:
     files: list[Path] = field(default_factory=list)
     #: the size of the batches, if the samples for training came in a loader
     batch_size: int | None = field(default=None, init=False)
+    #: True if objects have images whose pixels the reader scales, as it does for all `files`
+    has_pixels: bool = field(default=False, init=False)
+    #: the options that have selected fields of objects, such as "target"
+    field_options: set[str] = field(default_factory=set, init=False)
     #: the `Datasets`, if the samples are the items of datasets or loaders
     datasets: Any = field(default=None, init=False)
     #: returns samples and their labels from one reading, if an item may change from one reading to the next

@@ -12,6 +12,7 @@ import hashlib
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import groupby, islice
 from typing import Any
 
@@ -75,6 +76,20 @@ def is_stream(data: Any) -> bool:
     if hasattr(data, "batch_sampler") and data.batch_sampler is not None:
         data = data.dataset
     return any(base.__name__ == "IterableDataset" for base in type(data).__mro__)
+
+
+@contextmanager
+def explain_missing_worker() -> Iterator[None]:
+    """Add a remedy to the error of a dataset that expects a result of torch's `get_worker_info`."""
+    try:
+        yield
+    except AttributeError as error:
+        if error.obj is None and error.name in ("id", "num_workers", "seed", "dataset"):
+            error.args = (
+                f"{error}; RoleML reads a stream without workers, so get_worker_info() returns None. "
+                "In that case, let the stream yield all its items",
+            )
+        raise
 
 
 def divides_anew(options: DataOptions) -> bool:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache
 from typing import Any
 
-from roleml.library.data.data import Data, not_warning
+from roleml.library.data.data import Data
 from roleml.library.data.keras_data import NO_SEVERAL_INPUTS, NO_WEIGHTS
 from roleml.library.frameworks.base import Framework
-from roleml.library.frameworks.input_scaling import double_scaling_warnings
+from roleml.library.frameworks.input_scaling import double_scaling_warnings, keras_pixel_warnings
 from roleml.library.frameworks.obstacles import obstacle_to_keras
 from roleml.library.frameworks.own_loops import scale_for_own_loop
 from roleml.library.frameworks.remarks import label_warnings
@@ -22,7 +22,7 @@ from roleml.library.frameworks.target_scaling import (
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frameworks import is_keras_model
-from roleml.library.models.keras import KerasModel, layers_of
+from roleml.library.models.keras import layers_of
 from roleml.library.models.keras_copies import Blueprint, numbered_metrics, policy_for_copies
 from roleml.library.models.keras_outputs import split_scale
 from roleml.shared.collections.nested import value_at
@@ -91,8 +91,7 @@ class Keras(Framework):
     def warnings(self, trial: Trial, arguments: Arguments, model: Any, sample: Data | None) -> Iterator[str]:
         yield from label_warnings(trial, model)
         yield from model.training_warnings(may_miss_epochs=trial.rounds.may_miss_epochs)
-        if sample is not None:
-            yield from _rescaling_warnings(sample, model)
+        yield from keras_pixel_warnings(trial, sample, model.network)
         yield from double_scaling_warnings(trial, _constants_of(model.network))
 
     def restore(self, saved: Mapping[str, Any], model: Any, model_args: Mapping[str, Any]) -> Arguments:
@@ -173,20 +172,6 @@ def _label_arguments(trial: Trial, tried: Callable[[], Any]) -> dict[str, bool]:
     if trial.data is None:
         return {"one_class": True}
     return {"one_class": trial.data.targets.are_distributions(trial.data.indices("train"), along_last=True)}
-
-
-def _rescaling_warnings(data: Data, model: KerasModel) -> Iterator[str]:
-    """Yield a warning if a Keras model divides pixels by 255 that are from 0 to 1 already."""
-    scales = [layer.scale for layer in layers_of(model.network, "Rescaling")]
-    if not any(isinstance(scale, float) and scale < 0.01 for scale in scales):
-        return
-    with not_warning(data.warnings):
-        samples = data.sample(data.options.batch_size)[0]
-    if samples.max() <= 1 or data.schema.mean:
-        yield (
-            "the samples are scaled already, and the model's layer Rescaling shrinks them again; remove "
-            "that layer, or pass arrays of floats from 0 to 255"
-        )
 
 
 def _scale_arguments(trial: Trial, tried: Callable[[], Any]) -> Arguments:

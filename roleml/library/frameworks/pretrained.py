@@ -37,8 +37,18 @@ class Pretrained(Framework):
         if isinstance(trial.definition, str):
             source = {"name": trial.definition}
         if len(trial.schema.shape) == 3:
-            trial.refuse({"normalize"}, "on a pretrained model, which scales images as in its own training")
+            trial.refuse(
+                {"normalize", "scale_pixels"},
+                "on a pretrained model, which scales images as in its own training",
+            )
             source["images"] = True
+        elif trial.is_raw:
+            raise option_error(
+                "model",
+                f"is {trial.options.model}, and a pretrained model needs images or texts in a table, or in "
+                "pairs with a label; make a table of each stream, as with "
+                "datasets.Dataset.from_list(list(stream.take(10_000))), and name the column as 'text'",
+            )
         elif not trial.has_texts:
             raise option_error(
                 "model",

@@ -10,7 +10,7 @@ from typing import Any
 
 from roleml.library.data.data import Data, not_warning
 from roleml.library.frameworks.base import Framework
-from roleml.library.frameworks.input_scaling import double_scaling_warnings
+from roleml.library.frameworks.input_scaling import double_scaling_warnings, keras_pixel_warnings
 from roleml.library.frameworks.obstacles import plain_training_warnings
 from roleml.library.frameworks.remarks import label_warnings
 from roleml.library.frameworks.specimens import Instance
@@ -179,6 +179,8 @@ class Torch(Framework):
             if trial.options.loss is not None and not trial.options.fit:
                 yield from _loss_warnings(trial, self.findings(arguments), model, trial.data or sample)
             yield from plain_training_warnings(trial, module)
+        if is_keras_model(module):
+            yield from keras_pixel_warnings(trial, sample, module)
         yield from double_scaling_warnings(trial, _constants_of(module))
 
     def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:

@@ -170,7 +170,8 @@ class KerasModel:
         try:
             outputs = self.network(self._inputs(x))
         except (TypeError, ValueError, RuntimeError) as error:
-            raise ValueError(f"the model cannot read samples of the shape {x.shape[1:]}: {error}") from error
+            reason = _image_shape_advice(self.network, x.shape[1:]) or error
+            raise ValueError(f"the model cannot read samples of the shape {x.shape[1:]}: {reason}") from error
         if not hasattr(outputs, "shape"):
             raise option_error("model", "has several outputs; return one, or train it in a 'script'")
         # JAX would ignore the labels for which there is no output
@@ -633,6 +634,25 @@ def _weights_by_position(network: Any) -> dict[str, Any]:
         for layer, (_, weights) in enumerate(layers)
         for position, weight in enumerate(weights)
     }
+
+
+def _image_shape_advice(network: Any, shape: Sequence[int]) -> str | None:
+    """Return the options that give images the shape of a model's input, or None if that is not at fault."""
+    expected = getattr(network, "input_shape", ())[1:]
+    if len(shape) != 3 or len(expected) != 3 or not isinstance(expected, tuple):
+        return None
+    *sides, channels = expected if expected[-1] in (1, 3) else expected[::-1]
+    *given_sides, given_channels = shape[::-1] if shape[0] in (1, 3) else shape
+    options = []
+    if None not in sides and sorted(sides) != sorted(given_sides):
+        options.append(f"'size: {max(sides)}'")
+        if sides[0] != sides[1]:
+            options.append("a Resize in 'transforms'")
+    if {channels, given_channels} == {1, 3}:
+        options.append("'grey: true'" if channels == 1 else "'grey: false'")
+    if not options:
+        return None
+    return f"it expects {expected}; for image files, write {' and '.join(options)}. Convert arrays yourself"
 
 
 def _needs_channels_last(network: Any, shape: Sequence[int]) -> bool:

@@ -30,7 +30,6 @@ from roleml.library.models.lightning_hooks import (
     END_HOOKS,
     START_HOOKS,
     any_callback_has,
-    evaluation_uses_optimizers,
     is_pruning,
     may_stop_trainer,
     steps_in_evaluation,
@@ -42,6 +41,7 @@ from roleml.library.models.torch.batches import BroadcastWatch, read_numbers
 from roleml.library.models.torch.calls import batch_to_device
 from roleml.library.models.torch.copies import copy_module
 from roleml.library.models.torch.devices import has_float64
+from roleml.library.models.torch.lightning_evaluation import temporary_optimizers
 from roleml.library.models.torch.lightning_fit import ClientFit, held_objects
 from roleml.library.models.torch.lightning_trainer import (
     callbacks_for_evaluation,
@@ -347,25 +347,33 @@ class LightningModel(ModuleModel):
             network, own = copy_module((network, own))
         load_callback_states(own, self._client_fit.progress)
         hooks = {"configure_callbacks": lambda: own}
-        with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
+        with (
+            rng_state.seeded("test"),
+            self._trainer(network, hooks, callbacks) as trainer,
+            ExitStack() as undo,
+        ):
             if needs_start:
                 self._start_without_training(trainer, network, own, data)
+                network.load_state_dict(self._network.state_dict(), strict=False)
+            else:
+                start = partial(self._start_without_training, trainer, network, (), data)
+                undo.enter_context(temporary_optimizers(trainer, network, start))
             evaluate = {"validation": trainer.validate, "test": trainer.test}[stage]
             with self._converted_outputs(network, self._scale):
                 evaluate(network, _TrainerBatches(data, on_batch=on_batch), verbose=False)
             return metrics.result(trainer)
 
     def _evaluation_needs_start(self, callbacks: Sequence[Any]) -> bool:
-        """Tell whether a validation may rely on something that only the start of a `fit` makes."""
+        """Tell whether a validation may rely on hooks for the start of a `fit` that have not run."""
         network = self._network
-        if evaluation_uses_optimizers(network) or any_callback_has(callbacks, START_HOOKS):
+        if any_callback_has(callbacks, START_HOOKS):
             return True
         return not self._client_fit.has_started and any(overrides_hook(network, hook) for hook in START_HOOKS)
 
     def _start_without_training(
         self, trainer: Any, network: Any, callbacks: Sequence[Any], data: Any
     ) -> None:
-        """Run a `fit` that stops before its first epoch, on a copy of the module that keeps its weights."""
+        """Run a `fit` that stops before its first epoch, so that the trainer has optimisers."""
         without_end = dict.fromkeys((*END_HOOKS, "teardown"), skip)
         hooks: dict[str, Any] = {"validation_step": None, **without_end}
         if self._replacements:
@@ -374,7 +382,6 @@ class LightningModel(ModuleModel):
             for callback in callbacks:
                 undo.enter_context(replaced_hooks(callback, without_end))
             trainer.fit(network, _TrainerBatches(data))
-        network.load_state_dict(self._network.state_dict(), strict=False)
 
     def _measure_training_step(
         self, data: Iterable[Any], scale: Scale | None, on_batch: _OnBatch | None = None

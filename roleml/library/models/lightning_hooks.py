@@ -1,4 +1,8 @@
-"""Facts about the hooks of a `LightningModule` and of its callbacks, which are known without a training."""
+"""Facts about the hooks of a `LightningModule` and of its callbacks, which are known without a training.
+
+Guesses from bytecode miss helper functions. They may lead to a warning, or to the refusal of an old site, but
+must not decide how a module runs.
+"""
 
 from __future__ import annotations
 
@@ -42,25 +46,12 @@ def may_keep_training_objects(module: Any) -> bool:
     return overrides_hook(module, "configure_callbacks")
 
 
-def evaluation_uses_optimizers(module: Any) -> bool:
-    """Return True if a hook of the validation or the test names the optimisers or schedulers."""
-    names = {"optimizers", "lr_schedulers", "lr_scheduler_configs"}
-    return steps_in_evaluation(module) or not names.isdisjoint(_names_in_evaluation(module))
-
-
 def steps_in_evaluation(module: Any) -> bool:
     """Guess whether a module steps a scheduler at the end of a validation."""
     return any(
         name.startswith("on_validation") and "step" in method.__code__.co_names
         for name, method in _own_methods(module)
     )
-
-
-def _names_in_evaluation(module: Any) -> Iterator[str]:
-    """Yield the attributes and globals that the hooks of the validation and the test use."""
-    for name, method in _own_methods(module):
-        if name.removeprefix("on_").startswith(("validation_", "test_")):
-            yield from method.__code__.co_names
 
 
 def _own_methods(module: Any) -> Iterator[tuple[str, FunctionType]]:

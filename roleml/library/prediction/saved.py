@@ -38,7 +38,10 @@ Config = dict[str, Any]
 FORMAT = 1
 #: the file of boosted trees
 MODEL_FILE = "model.json"
-_OF_DATA = (*NEW_DATA, *"columns text files size grey pixel_range normalize batch_size raw".split())
+_OF_DATA = (
+    *NEW_DATA,
+    *"columns text files size grey pixel_range scale_pixels normalize batch_size raw".split(),
+)
 
 
 def predictor_description(

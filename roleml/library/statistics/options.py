@@ -43,7 +43,7 @@ class StatisticsOptions:
     ranges: Annotated[
         Mapping[str, Sequence[float]] | None,
         Option(
-            "the ranges of histograms, such as {age: [0, 100]}; others are found from counts",
+            "the ranges of histograms by column, such as {age: [0, 100]}; others are found from counts",
             group=HelpGroup.USUAL,
         ),
     ] = None

@@ -48,7 +48,7 @@ _FILE = Record("sweep_file", "the file of a sweep", {"sweep": Field(SWEEP, "the 
 def find_config(name: str) -> Path:
     """Return the path of a file, or the folder of a run by its name, its id, or `last`."""
     with suppress(CommandError):  # reading the path reports that it does not exist
-        if name.endswith((".yaml", ".yml")):
+        if name.lower().endswith((".yaml", ".yml")):
             return Path(name)
         return find_folder(name)
     return Path(name)

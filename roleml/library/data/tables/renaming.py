@@ -16,6 +16,8 @@ from roleml.library.data.tables.table import Table
 from roleml.library.data.targets import positions
 from roleml.shared.errors import option_error
 
+UNKNOWN_COLUMNS = "'rename' names columns that no table has"
+
 
 def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
     """Apply the option `rename`, such as `{"Gender": "Sex", "Sex": {"female": "F"}}`, to tables in place.
@@ -47,7 +49,7 @@ def rename(grids: Sequence[Grid], given: Mapping[Any, Any]) -> list[str]:
             _rename_values(grid, [values.get(key_of(name)) for name in grid.names])
     unknown = [name for name in given if key_of(name) not in seen_keys]
     if unknown:
-        return [f"'rename' names columns that no table has: {some(unknown)}"]
+        return [f"{UNKNOWN_COLUMNS}: {some(unknown)}"]
     return []
 
 

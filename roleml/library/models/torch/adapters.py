@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 import torch
+from peft.tuners.tuners_utils import BaseTunerLayer
 from peft.utils import ModulesToSaveWrapper
 from torch import nn
+
+from roleml.core.logs import warn_once
+
+logger = logging.getLogger("roleml.models")
+
+
+def warn_of_unmatched_layers(model: Any, layers: Iterable[str]) -> None:
+    """Warn of names in `layers` that have no adapter in a peft model. peft only objects if none has one."""
+    adapted = [f".{name}" for name, layer in model.named_modules() if isinstance(layer, BaseTunerLayer)]
+    for name in layers:
+        if not any(each.endswith(f".{name}") for each in adapted):
+            kinds = ", ".join(sorted({each.rpartition(".")[2] for each in adapted}))
+            warn_once(logger, f"'layers' has {name!r}, which adds no adapter; these layers have one: {kinds}")
 
 
 def train_in_float32(module: nn.Module) -> None:

@@ -28,7 +28,12 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.floors import floors, warn_owner
 from roleml.library.models.conversations import Conversation
 from roleml.library.models.observed import Observe, ObservedBatch
-from roleml.library.models.torch.adapters import add_missing_layers, save_statistics, train_in_float32
+from roleml.library.models.torch.adapters import (
+    add_missing_layers,
+    save_statistics,
+    train_in_float32,
+    warn_of_unmatched_layers,
+)
 from roleml.library.models.torch.answer_tokens import AnswerTokenizer, padded
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.batches import MeanLoss
@@ -161,6 +166,10 @@ class PretrainedModel(SimpleTorchModel):
                 raise ValueError(
                     f"cannot add adapters: {error}; try 'model_args: {{layers: all-linear}}'"
                 ) from error
+            if isinstance(layers, list):
+                warn_of_unmatched_layers(network, layers)
+        elif layers:
+            warn_of_unmatched_layers(network, [layers] if isinstance(layers, str) else layers)
         train_in_float32(network)
         self.__step_options = StepOptions(precision, accumulate, max_grad_norm)
         self.__step_options.check(network, None, self.device)

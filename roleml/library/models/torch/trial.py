@@ -516,6 +516,11 @@ def _explain_forward_error(x: Any, error: Exception) -> str:
         )
     shape: Sequence[int] = tuple(x.shape[1:])
     text = f"the model cannot read samples of the shape {shape}: {error}"
+    if isinstance(error, TypeError) and "forward() missing" in str(error):
+        return (
+            f"{text}; a table or an array reaches the model as one tensor. For several arguments, pass a "
+            "dataset with a field for each, and the target last, such as TensorDataset(users, items, ratings)"
+        )
     if not any(word in str(error).lower() for word in ("shape", "size", "channels", "dimension", "d input")):
         return text
     if len(shape) == 3:

@@ -1,0 +1,136 @@
+"""The comparison of the inputs that a user has named with those that the model gets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from roleml.experiments.short_form.plan import Plan
+from roleml.library.data.data import Data, not_warning
+from roleml.library.data.options import DataOptions, listed
+from roleml.library.data.strings import key_of, some
+from roleml.library.data.tables.renaming import UNKNOWN_COLUMNS
+from roleml.library.data.tables.source import TableSource
+from roleml.shared.errors import option_error
+
+#: the options that name columns. The readers themselves refuse a `group` or `time_column` that they lack.
+_COLUMN_OPTIONS = ("target", "by", "columns", "ignore", "types", "rename", "text", "files")
+
+
+def input_warnings(plan: Plan, data: Data | None) -> list[str]:
+    """Return a warning with a remedy for each way in which a run may use its data against expectation.
+
+    `data` is None if only real sites have them. Raise ValueError if `scale_pixels` cannot be honoured.
+    """
+    warnings = list(_time_warnings(plan, data))
+    if data is None:
+        return warnings
+    if plan.given.get("scale_pixels") is False:
+        _require_unscaled_pixels(data)
+    table = data.source if isinstance(data.source, TableSource) else data.source.listing
+    if table is None:
+        warnings += _unused_option_warnings(data)
+    else:
+        warnings += _unused_column_warnings(table, data.options)
+    if not plan.options.test_only:
+        warnings += _idle_client_warnings(data)
+        if "batch_size" not in plan.given:
+            warnings += data.loader_notes
+    hidden_labels = hidden_labels_warning(plan, data)
+    return [*warnings, hidden_labels] if hidden_labels else warnings
+
+
+def hidden_labels_warning(plan: Plan, data: Data) -> str | None:
+    """Return a warning if an autoencoder's own `evaluate` does not get the labels that the items have."""
+    datasets = data.source.datasets
+    if not plan.options.evaluate or datasets is None or datasets.raw or data.options.raw is False:
+        return None
+    if datasets.layout.columns != datasets.layout.target or len(datasets.layout.keys) < 2:
+        return None
+    return (
+        "'target' is the input, so 'evaluate' gets the batches (x, x); to get the dataset's own batches, "
+        "with their labels, write 'raw: true'"
+    )
+
+
+def _time_warnings(plan: Plan, data: Data | None) -> Iterator[str]:
+    """Yield a warning if the column of `time_column` is an input, and `columns` has not asked for that."""
+    options = plan.options if data is None else data.options
+    name = options.time_column
+    if name is None or options.columns or plan.options.start_from is not None:
+        return
+    if data is None:
+        inputs = [column["name"] for column in plan.reading.get("schema", {}).get("inputs", ())]
+    else:
+        inputs = [column.name for column in data.schema.inputs]
+    if key_of(name) in map(key_of, inputs):
+        yield (
+            f"the time column {name!r} is also an input, so the model must extrapolate to later times; write "
+            f"'ignore: [{name}]', or list it in 'columns' to keep it"
+        )
+
+
+def _require_unscaled_pixels(data: Data) -> None:
+    """Raise ValueError if the samples are not images, or were scaled before RoleML got them."""
+    source = data.source
+    if source.has_pixels or source.files or source.raw:
+        return
+    if source.noun in ("images", "samples"):
+        with not_warning(data.warnings):
+            if data.sample(data.options.batch_size)[0].max() > 1:
+                return
+    raise option_error(
+        "scale_pixels",
+        f"is false, but these {source.noun} have no pixels from 0 to 255; remove it, or pass image files "
+        "or arrays of uint8",
+    )
+
+
+def _unused_option_warnings(data: Data) -> Iterator[str]:
+    """Yield a warning for each option that names columns, and that data other than a table do not use."""
+    source = data.source
+    for option in _COLUMN_OPTIONS:
+        value = getattr(data.options, option)
+        names = list(value) if isinstance(value, dict) else listed(value)
+        if not names or option in source.field_options or (option == "by" and value in ("file", "folder")):
+            continue
+        remedy = "remove it, or pass a table"
+        if option in ("ignore", "text", "files") and source.datasets is not None:
+            remedy = "name the model's fields only in 'columns'"
+        elif option == "target" and names == [0] and not source.files:
+            remedy = "for an autoencoder, pass (x, x), or add 'raw: true'"
+        yield f"{option!r} names {some(map(repr, names))}, but has no effect on these {source.noun}; {remedy}"
+
+
+def _unused_column_warnings(table: TableSource, options: DataOptions) -> Iterator[str]:
+    """Yield a warning for each named column of a table that another option, or a schema, has overruled."""
+    yield from (note for note in table.notes if note.startswith(UNKNOWN_COLUMNS))
+    inputs = set(map(key_of, [*table.inputs, *listed(options.files)]))
+    target = set(map(key_of, table.target))
+    present = {key_of(name) for grid in table.table.grids for name in grid.names}
+    honoured = {"target": target, "columns": inputs | target, "text": inputs, "ignore": present - inputs}
+    for option, keys in honoured.items():
+        unused = [name for name in listed(getattr(options, option)) if key_of(name) not in keys]
+        if unused:
+            yield (
+                f"{option!r} names {some(map(repr, unused))} without effect: the model gets "
+                f"{some(table.inputs) or 'the images'}, and the target is {some(table.target) or 'absent'}; "
+                "remove or correct it"
+            )
+
+
+def _idle_client_warnings(data: Data) -> Iterator[str]:
+    """Yield a warning if RoleML has held out all training samples of some clients."""
+    parts = data.parts
+    if not parts.natural:
+        return
+    idle = [
+        name
+        for number, name in enumerate(data.clients)
+        if not len(parts.indices("train", number)) and 0 in data.source.parts[parts.indices("all", number)]
+    ]
+    if idle:
+        yield (
+            f"{len(idle)} of {len(data.clients)} clients do not train, since their few samples are all held "
+            f"out ({some(idle, 5)}); write 'test: 0' and 'validation: 0', or pass data for both. For one "
+            "graph at each client, these may be the same graphs with other masks"
+        )
