@@ -200,6 +200,8 @@ class TrainKeywords(TypedDict, total=False):
     """read images with one channel instead of three (default: False)."""
     pixel_range: Sequence[Number] | Array | None
     """the values of black and white, for images with over 8 bits."""
+    scale_pixels: bool | None
+    """false leaves pixels from 0 to 255, for a model that scales them itself; by default 0 to 1."""
     keep: bool | None
     """keep up to 256 MB of scaled images in memory (default: True)."""
     raw: bool | None
@@ -247,7 +249,7 @@ class StatisticsKeywords(TypedDict, total=False):
     quantiles: Sequence[Number] | Array | None
     """the quantiles of each column (default: (0.05, 0.25, 0.5, 0.75, 0.95))."""
     ranges: Mapping[str, Sequence[Number] | Array] | None
-    """the ranges of histograms, such as {age: [0, 100]}; others are found from counts."""
+    """the ranges of histograms by column, such as {age: [0, 100]}; others are found from counts."""
     epsilon: Number | None
     """the privacy budget of a row, which adds noise to all figures."""
     delta: Number | None

@@ -150,7 +150,7 @@ def check_local(name: str) -> bool:
     algorithm = {"type": "fedbn", "options": {"local": [name]}}
     run = train(model, TABLE, clients=2, algorithm=algorithm, scale_target=False)
     first, second = (
-        federated.load(run.folder, model, client=f"client{at}").model.state_dict() for at in (0, 1)
+        federated.load(run.folder, model, client=f"client{at}").model.state_dict() for at in (1, 2)
     )
     return {key for key in first if not torch.equal(first[key], second[key])} == {
         f"{name}.weight",

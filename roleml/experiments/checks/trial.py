@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -54,16 +53,24 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
             if plan.decisions.seed is None:  # a resumed run's algorithm gets its rules from the checkpoint
                 _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
             if method.metric is not None and data is not None and data.size("validation"):
-                advice = hidden_labels_warning(plan, data)
-                with noted(advice) if advice else nullcontext():
-                    metrics = (stand_in or model).test(list(data.first_batch("validation")))
-                _require_metric(plan, method, metrics)
+                _require_metric(plan, method, _test_first_batch(plan, stand_in or model, data))
             if data is not None and data.source.datasets is not None and not plan.options.script:
                 # the user's own test may need a whole part, as an AUC needs both classes
                 has_own_test = choice.framework.has_own_loop or plan.options.evaluate
                 is_plain = choice.framework.takes_raw_batches and not has_own_test
                 _try_held_out_datasets(data, model if is_plain else None)
     return model
+
+
+def _test_first_batch(plan: Plan, model: Any, data: Data) -> Any:
+    """Return a model's metrics on one batch for validation. An error says if that batch lacks the labels."""
+    try:
+        return model.test(list(data.first_batch("validation")))
+    except (LookupError, RuntimeError, TypeError, ValueError) as error:
+        advice = hidden_labels_warning(plan, data)
+        if advice is None:
+            raise
+        raise option_error("evaluate", f"fails: {error}. {advice}") from error
 
 
 def _refuse_sparse_tensors(params: Any) -> None:

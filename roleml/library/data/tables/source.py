@@ -158,6 +158,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         *(name for name in group + time if name in ignored or name not in chosen_inputs + time),
     ]
     unread -= set(identifiers)
+    for name in sorted(unread.intersection(chosen_inputs)):
+        raise option_error("ignore", f"has {name!r}, which another option names as an input; remove one")
     table = Table(grids, [name for name in names if name not in unread], kinds, options)
 
     source = TableSource(
