@@ -39,7 +39,9 @@ class Model:
         for _ in batches:
             pass
         self.params = {"w": step(self.params["w"])}
+        return {"loss": 1.0}
     def test(self, batches):
+        return {"loss": 1 / (1 + float(self.params["w"][0]))}
     def get_params(self):
         return self.params
     def set_params(self, params):
