@@ -119,6 +119,7 @@ OF_OTHERS = {
     "LightningModule",
     "OneCycleLR",
     "Rescaling",
+    "get_worker_info",
     "SubsetRandomSampler",
     "WeakKeyDictionary",
     "WeightedRandomSampler",
