@@ -16,6 +16,7 @@ import roleml.essentials as rml
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import inquiries, lost_requests, publisher
 from roleml.messaging.rabbitmq.consumer import Consumer
+from roleml.messaging.rabbitmq.inbound import Inbound
 from tests.actors import DEADLINE_S, at, in_thread, wait_until
 from tests.broker.cluster import cluster
 from tests.broker.fixtures import vhost_on
@@ -335,3 +336,31 @@ def test_tasks_on_a_slow_line_do_not_count_as_lost(operator, app, monkeypatch):
             tasks = [app.caller.call_task(at("far/worker"), "work", each) for each in messages]
             assert [task.result(DEADLINE_S) for task in tasks] == [9] * 5
             wait_until(lambda: answers)
+
+
+def test_a_reply_on_a_slow_line_is_awaited_although_the_broker_returns_nothing(operator, app, monkeypatch):
+    class Store(rml.Role):
+        @rml.Service(expand=True)
+        def fetch(self, caller):
+            return bytes(5_000_000)
+
+    monkeypatch.setattr(inquiries, "FIRST_PAUSE_S", 0.4)
+    monkeypatch.setattr(inquiries, "SILENCE_S", 2.5)
+    monkeypatch.setattr(inquiries, "LONG_SILENCE_S", 2.5)
+    operator.bind("rml.call")
+    with Proxy(operator.node.port, small_buffers=True) as line:
+        far_url = operator.url.replace(f":{operator.node.port}", f":{line.port}")
+        with app.start("far", {"store": Store()}, broker=far_url):
+            line.up.bytes_per_s = 1_000_000
+            assert len(app.caller.call(at("far/store"), "fetch")) == 5_000_000
+
+
+def test_an_actor_that_has_answered_an_earlier_call_gets_the_long_time(operator, app, monkeypatch):
+    monkeypatch.setattr(inquiries, "SILENCE_S", 0.0)
+    monkeypatch.setattr(Inbound, "_answer_question", lambda *_: None)  # as behind another actor's payload
+    pings = count_calls(monkeypatch, inquiries, "_record_catch_all")
+    operator.bind("rml.call")
+    service = in_thread(app.call, 3, waits=True)
+    wait_until(lambda: len(pings) > 2 or service.done())
+    app.worker.gate.open()
+    assert service.result(DEADLINE_S) == 9

@@ -305,6 +305,8 @@ class Consumer:
         def look(admin: pika.channel.Channel) -> Steps:
             nonlocal is_drained
             found = (yield partial(admin.queue_declare, queue, passive=True)).method
+            if self._connection.on_cluster and not found.consumer_count:
+                return  # a replicated queue that is too busy to count reports only zeros
             # A further consumer is that of a lost connection, and may hold the request.
             if not found.message_count and found.consumer_count == consumers.count(tag):
                 yield consumers.await_deliveries

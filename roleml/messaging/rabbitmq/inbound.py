@@ -131,6 +131,7 @@ class Inbound:
 
     def _take_chunk(self, acks: Acks, method: Any, headers: Mapping[str, Any], body: bytes) -> None:
         chunks, source = self._chunks[method.consumer_tag], headers["from"].partition("/")[0]
+        self._outbound.record_sign_of_life(source)
         chunk = Chunk.of(headers)
         if chunk is None or chunk.number == 0:
             chunks.drop_stalled(ABANDONED_S)
@@ -160,6 +161,7 @@ class Inbound:
             else:
                 self.handover.deliver(message)
         else:
+            self._outbound.record_sign_of_life(envelope.source[0])
             if envelope.kind is Kind.CONTROL:
                 self._ledger.begin(message.request)
                 if envelope.channel == EXPLAIN:  # the broker has returned a request to this actor

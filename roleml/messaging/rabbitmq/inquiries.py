@@ -54,7 +54,6 @@ class _Callee:
     #: request id -> when it was first seen here, and when its next inquiry is due
     schedule: dict[str, tuple[float, float]] = field(default_factory=dict)
     is_being_pinged: bool = False
-    has_answered: bool = False
     #: the time of the first inquiry without an answer
     silent_since_s: float = math.inf
     #: whether a foreign binding takes the messages for it that the broker would return
@@ -108,7 +107,6 @@ class Inquiries:
     def record_answer(self, actor: str) -> None:
         callee = self._callees.get(actor)
         if callee is not None:
-            callee.has_answered = True
             callee.silent_since_s = math.inf
             if callee.counts_as_absent:
                 self._monitor.heard(actor, "back", "")
@@ -180,13 +178,17 @@ class Inquiries:
                 self._publisher.publish(_inquiry(question, kind, ids[start : start + MOST_IDS]))
 
     def _is_silent(self, actor: str, callee: _Callee, requests: list[Outgoing]) -> bool:
-        may_be_slow = (
-            callee.has_answered
-            or self._last_download_s > callee.silent_since_s
-            or any(has_transfer(each.headers) for each in requests)
-        )
-        limit_s = LONG_SILENCE_S if may_be_slow and not self._monitor.has_will_of(actor) else SILENCE_S
-        return time.monotonic() - callee.silent_since_s >= limit_s
+        since_s = callee.silent_since_s
+        alive_s = self._monitor.signs_of_life_s.get(actor)
+        if self._monitor.has_will_of(actor):
+            limit_s = SILENCE_S
+        elif alive_s is not None:  # its answer may be behind a download of any length
+            since_s, limit_s = max(since_s, alive_s, self._last_download_s), LONG_SILENCE_S
+        elif self._last_download_s > since_s or any(has_transfer(each.headers) for each in requests):
+            limit_s = LONG_SILENCE_S
+        else:
+            limit_s = SILENCE_S
+        return time.monotonic() - since_s >= limit_s
 
     def _count_as_absent(self, actor: str, callee: _Callee, requests: list[Outgoing]) -> None:
         """Fail the requests to a silent actor. Its tasks may be in their queues, so they go on waiting."""

@@ -78,6 +78,8 @@ class PresenceMonitor:
         self._reachable: set[str] = set()
         #: actors that announced themselves after the last ping. This ping may still be returned.
         self._heard_of: set[str] = set()
+        #: watched actor -> the time of its last answer or chunk, until it is down
+        self.signs_of_life_s: dict[str, float] = {}
         #: (caller, id) -> request without a reply
         self._pending: dict[tuple[str, str], Outgoing] = {}
         self._listeners: dict[str, Callable[[str], None]] = {}
@@ -98,6 +100,8 @@ class PresenceMonitor:
             left = self._watchers.pop(actor, frozenset()) - {watcher}
             if left:
                 self._watchers[actor] = left
+            else:
+                self.signs_of_life_s.pop(actor, None)
 
     def listen(self, member: str, listener: Callable[[str], None]) -> None:
         """Call back with each actor that a member watches, when it has connected or its last will arrives."""
@@ -185,6 +189,11 @@ class PresenceMonitor:
     def is_patient(self) -> bool:
         """True during an outage and shortly after it, while other actors may still be reconnecting."""
         return time.monotonic() < self._patient_until_s
+
+    def record_sign_of_life(self, actor: str) -> None:
+        with self._lock:
+            if actor in self._watchers:
+                self.signs_of_life_s[actor] = time.monotonic()
 
     def has_will_of(self, actor: str) -> bool:
         return actor in self._wills
@@ -289,6 +298,7 @@ class PresenceMonitor:
         logger.debug("actor %s is down: %s", actor, reason)
         self._reachable.discard(actor)
         self._heard_of.discard(actor)
+        self.signs_of_life_s.pop(actor, None)
         self._wills.pop(actor, None)
         callers = set()
         for (member, request_id), message in list(self._pending.items()):

@@ -266,6 +266,7 @@ class Process:
                     self._take_presence(headers)
                 elif envelope is None:
                     source = headers["from"].partition("/")[0]
+                    self.monitor.record_sign_of_life(source)
                     if has_transfer(headers):
                         self._take_chunk(source, delivery, body)
                     else:

@@ -28,6 +28,7 @@ class Broker:
         self.consumer_tags: dict[str, str] = {}
         self.deleted: list[tuple[str, bool]] = []
         self.consumers, self.is_up = 1, True
+        self.messages = 3
         self.process, self.inbound = Mock(queue="q", declared_inboxes={}, boots={"a": "1"}), Mock()
         self.process.consuming.on_cluster = self.process.line.is_unsteady = False
         self.operations = Mock(again=False, leaving=False, old_queues=set())
@@ -61,7 +62,7 @@ class Broker:
                 del self.consumer_tags[arguments[0]]
             elif operation == "queue_delete":
                 self.deleted.append((arguments[0], options.get("if_empty", False)))
-            callback(Mock(method=Mock(message_count=3, consumer_count=self.consumers)))
+            callback(Mock(method=Mock(message_count=self.messages, consumer_count=self.consumers)))
 
         return begin
 
@@ -209,3 +210,19 @@ def test_an_actor_whose_queues_are_refused_leaves_its_process(parts: Mock) -> No
     with pytest.raises(MsgConnectionError, match="refused"):
         actor.start(parts.receiver)
     assert (called(parts), actor.has_broker) == ("start stop leave", False)
+
+
+@pytest.mark.parametrize(
+    ("on_cluster", "is_open", "is_drained"), [(False, False, True), (True, True, True), (True, False, False)]
+)
+def test_a_replicated_queue_that_reports_only_zeros_may_still_have_tasks(
+    broker: Broker, on_cluster: bool, is_open: bool, is_drained: bool
+) -> None:
+    broker.process.consuming.on_cluster = on_cluster
+    if is_open:
+        broker.consumer.open("r")
+    broker.messages, broker.consumers = 0, int(is_open)
+    broker.operations.channels.run = lambda steps, done: done(broker.run(steps))
+    answers: list[bool] = []
+    broker.consumer.check_drained(Envelope(Kind.TASK, "1", ("b", "r"), ("a", "r"), "t"), answers.append)
+    assert answers == [is_drained]
