@@ -12,6 +12,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import roleml.essentials as rml
+from roleml.core.role.helpers import check_cancelled
 
 FORK = multiprocessing.get_context("fork")
 
@@ -107,6 +108,24 @@ class Parent(rml.Role, rml.Runnable):
     def tolerant(self, caller):
         task = self.call_task(self.id, "program")
         return 0 if task.exception() else task.result()
+
+    @rml.Task(expand=True)
+    def endless(self, caller):
+        subprocess.run([sys.executable, "-c", ""], check=True)
+        say("waiting for the stop")
+        while True:
+            check_cancelled()
+            time.sleep(0.01)
+
+    @rml.Service(expand=True)
+    def supervise(self, caller):
+        """Cancel a task of this role when the actor stops, and answer after its end."""
+        task = self.call_task(self.id, "endless")
+        while self.base.is_connected():
+            time.sleep(0.01)
+        task.cancel()
+        time.sleep(0.3)
+        return 7
 
     @rml.Task(expand=True)
     def wrong(self, caller):

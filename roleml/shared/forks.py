@@ -133,7 +133,8 @@ def warn_once_among_siblings(logger: logging.Logger, text: str) -> None:
 def _prepare_fork() -> None:
     global _warnings_of_children
     # Python discards a signal that reaches a child before its first line, as from an immediate `terminate()`.
-    _forking.blocked = _signals - signal.pthread_sigmask(signal.SIG_BLOCK, _signals)
+    _forking.blocked = _signals - signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    signal.pthread_sigmask(signal.SIG_BLOCK, _forking.blocked)  # this also runs handlers, which may raise
     if _warnings_of_children is None:
         _warnings_of_children = mmap.mmap(-1, 4 * _MOST_WARNINGS)
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.actors import DEADLINE_S, Probe, at
+from tests.actors import DEADLINE_S, Probe, at, in_thread
 from tests.forking_roles import Buffer, in_fork
 from tests.programs import Program, run_program
 
@@ -114,6 +114,16 @@ def test_a_task_whose_worker_ends_with_the_stop_runs_in_the_next_process(
     (tmp_path / "again").touch()
     with edge(tmp_path, broker_url):
         assert task.result(DEADLINE_S) == 7
+
+
+def test_a_task_with_children_that_is_cancelled_at_the_stop_silences_no_other_call(
+    probe, broker_url, tmp_path
+):
+    with edge(tmp_path, broker_url) as program:
+        service = in_thread(probe.call, PARENT, "supervise")
+        program.line_with("waiting for the stop")
+        program.terminate()
+        assert service.result(DEADLINE_S) == 7
 
 
 def test_a_death_without_a_stop_and_an_error_without_a_death_reach_the_caller(probe, broker_url, tmp_path):

@@ -490,11 +490,16 @@ class Calls:
 
         `children` is the value of `ended_children` at the start of the task.
         """
+        cancellation = current_cancellation.get()
+        if cancellation is not None and cancellation.cancelled:
+            return
         if not is_caused_by_stop(error, children, lambda: self._leaving):
             return
         if request.source[0] != self._ctx.profile.name:
             raise NotTakenError(f"the stop has also ended its child processes ({error})") from error
         # A local caller must get the error, so what it makes of that must not last.
+        text = "the stop has also ended child processes, so %s sends no more answers and saves no state: %s"
+        logger.warning(text, self._ctx.profile.name, error)
         self._mailbox.server.fall_silent()
         self._checkpoints.close()
 

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from roleml.shared.children import POLL_S
+from roleml.shared.forks import close_in_forks
 
 #: the environment variable with the path of the folder
 FOLDER = "ROLEML_RENDEZVOUS"
@@ -86,9 +87,11 @@ class Rendezvous:
             folder = tempfile.mkdtemp(prefix="roleml-script-", dir=parent)  # with the mode 0700
             stack.callback(shutil.rmtree, folder, ignore_errors=True)
             lifeline = stack.enter_context(Path(folder, "actor").open("wb"))
+            close_in_forks(lifeline)
             _lock(lifeline.fileno())
             lifeline.write(b"closed")  # it stays in the buffer until then, so a killed actor leaves none
             listener = stack.enter_context(socket.socket(socket.AF_UNIX))
+            close_in_forks(listener)
             listener.bind(f"{folder}/socket")
             listener.listen()
             yield Rendezvous(folder), listener, lifeline

@@ -23,6 +23,7 @@ from roleml.core.role.helpers import check_cancelled
 from roleml.library.script_clients.rendezvous import FOLDER, LAUNCHED, Rendezvous
 from roleml.library.trainers.current_client import CLIENT, ROUND, SEED
 from roleml.shared.children import POLL_S, Children, signal_name
+from roleml.shared.forks import close_in_forks
 from roleml.shared.launchers import descendants, end_processes
 from roleml.shared.posix import require_posix
 
@@ -180,6 +181,7 @@ class RunningScript:
         accepted, _ = self._listener.accept()
         accepted.setblocking(True)
         rank = self._resources.enter_context(Connection(accepted.detach()))
+        close_in_forks(rank)
         self._replied[rank] = 0
         rank.send(self._greeting)
 

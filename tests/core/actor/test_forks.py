@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import logging
 import signal
+import sys
 import threading
 from collections.abc import Mapping
 from contextlib import ExitStack, contextmanager
@@ -11,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import roleml.essentials as rml
+from roleml.library.script_clients.rendezvous import Rendezvous
 from roleml.runs.lock import is_abandoned, locked
 from roleml.shared.interruptions import Interruptions, StopSignals
 from tests.actors import DEADLINE_S, Probe, in_thread, wait_until
@@ -183,3 +186,31 @@ def test_a_child_does_not_keep_the_lock_of_a_run(tmp_path):
     finally:
         child.kill()
         child.join()
+
+
+def test_a_child_does_not_keep_the_ranks_of_a_script_alive():
+    child = FORK.Process(target=signal.pause)
+    with Rendezvous.hosted() as (rendezvous, _, lifeline), (rendezvous.folder / "actor").open() as of_rank:
+        child.start()
+        try:
+            lifeline.close()
+            in_thread(fcntl.flock, of_rank, fcntl.LOCK_EX).result(DEADLINE_S)
+        finally:
+            child.kill()
+            child.join()
+
+
+def test_a_parent_keeps_its_signals_if_a_handler_raises_while_they_are_blocked(monkeypatch):
+    set_mask = signal.pthread_sigmask
+
+    def set_mask_and_run_handler(how, numbers):
+        before = set_mask(how, numbers)
+        if how == signal.SIG_BLOCK and numbers:
+            raise RuntimeError("a worker has died")  # as from torch's handler of SIGCHLD
+        return before
+
+    monkeypatch.setattr(signal, "pthread_sigmask", set_mask_and_run_handler)
+    monkeypatch.setattr(sys, "unraisablehook", lambda _: None)
+    with StopSignals():
+        in_fork(int)
+    assert not set_mask(signal.SIG_SETMASK, ())
