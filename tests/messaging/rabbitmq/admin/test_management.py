@@ -132,7 +132,7 @@ def test_the_password_of_a_broker_with_tls_is_never_sent_in_clear() -> None:
 def test_the_management_pages_of_a_broker_with_tls_need_a_certificate_of_the_same_authority(
     secured: Pages, certificate: Path
 ) -> None:
-    with pytest.raises(MsgConnectionError, match="certificate verify failed"):
+    with pytest.raises(MsgConnectionError, match="its certificate is refused"):
         ManagementAPI.beside(secured.broker("amqps", "?server_name=pages.example")).get("nodes")
     with pytest.raises(MsgConnectionError, match=r"certificate is not valid for '127\.0\.0\.1'"):
         ManagementAPI.beside(secured.broker("amqps", f"?cafile={certificate}")).get("nodes")
@@ -171,7 +171,7 @@ def test_the_next_node_of_a_cluster_is_asked_if_one_cannot_be_reached() -> None:
 
 def test_a_given_address_may_have_the_authority_of_the_broker(secured: Pages, certificate: Path) -> None:
     url = f"https://bob:word@localhost:{secured.server_port}"
-    with pytest.raises(MsgConnectionError, match="certificate verify failed"):
+    with pytest.raises(MsgConnectionError, match="its certificate is refused"):
         ManagementAPI.beside(secured.broker("amqps"), url).get("nodes")
     assert ManagementAPI.beside(secured.broker("amqps", f"?cafile={certificate}"), url).get("nodes") == [1]
     assert secured.logins == ["bob:word"]
