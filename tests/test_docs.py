@@ -119,6 +119,8 @@ OF_OTHERS = {
     "LightningModule",
     "OneCycleLR",
     "Rescaling",
+    "from_list",
+    "train_on_batch",
     "get_worker_info",
     "SubsetRandomSampler",
     "WeakKeyDictionary",
