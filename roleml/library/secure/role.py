@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
 from roleml.core.role.channels import Task
@@ -35,6 +36,8 @@ class HeldTerms:
         self.caller: RoleInstanceID | None = None
         self.side: ClientSide | None = None
         self.arrays: Arrays = {}
+        #: the answer in the last phase, by the digest of its request
+        self.last_answer: dict[bytes, Any] = {}
 
     def hold(
         self,
@@ -62,13 +65,24 @@ class HeldTerms:
         with self.lock:
             check_cancelled()  # a late task must not replace the values of the task that followed it
             self.caller, self.side, self.arrays = caller, side, arrays
+            self.last_answer = {}
         return side.receipt
 
     def answer_phase(self, role: Role, caller: RoleInstanceID, phase: str, request: Mapping[str, Any]) -> Any:
-        """Return a client's message in one phase of the caller's sum, or None if nothing is held for it."""
+        """Return a client's message in one phase of the caller's sum, or None if nothing is held for it.
+
+        A server repeats a request whose answer the broker has lost. It gets the same answer, which reveals
+        nothing new. No phase is computed twice.
+        """
+        asked = request_digest([phase, dict(request)]) if _uses_broker(role) else None
         with self.lock:
+            if caller != self.caller:
+                return None
+            if asked in self.last_answer:
+                return self.last_answer[asked]
+            self.last_answer = {}
             side = self.side
-            if side is None or caller != self.caller:
+            if side is None:
                 return None
             phases: dict[str, Any] = {
                 "share": side.share,
@@ -87,13 +101,16 @@ class HeldTerms:
             elif phase == "unmask":
                 self.side = None
             try:
-                return phases[phase](**request)
+                answer = phases[phase](**request)
             except ForgeryError as error:
-                alarm = Alarm(str(error))
+                answer = Alarm(str(error))
             except ValueError as error:
                 raise CallerError(f"{role.id} leaves the secure sum: {error}") from error
-        role.logger.error("leaving the secure sum: %s", alarm.text)  # the forger may suppress the answer
-        return alarm
+            if asked is not None:
+                self.last_answer = {asked: answer}
+        if isinstance(answer, Alarm):
+            role.logger.error("leaving the secure sum: %s", answer.text)  # the forger may suppress the answer
+        return answer
 
 
 #: the released name
@@ -157,6 +174,11 @@ class Summand(Role):
 def machine_has_keys() -> bool:
     """Return True if this machine has signing keys for secure sums."""
     return bool(os.environ.get(KEYS))
+
+
+def _uses_broker(role: Role) -> bool:
+    """Return True if a role's answers pass a real broker, which may lose them."""
+    return isinstance(role.base, BaseActor) and mailbox_of(role.base).transport.keeps_tasks
 
 
 def _threshold_of_machine() -> int:

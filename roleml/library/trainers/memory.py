@@ -28,9 +28,9 @@ class Memory(HeldTerms):
     def nbytes(self) -> int:
         """Return the size of the arrays that `free` would release."""
         state = self.algorithm.state_dict()
-        if not state and self.updates.lost is None and not self.arrays:
+        if not state and self.updates.lost is None and not self.arrays and not self.last_answer:
             return 0
-        return size_of([state, self.updates.lost, self.arrays])
+        return size_of([state, self.updates.lost, self.arrays, self.last_answer])
 
     def free(self, *, replaced: Collection[str] = ()) -> tuple[Any, Callable[[Any], None]]:
         """Release the large arrays. Return them, and a function that puts them back."""
@@ -43,6 +43,7 @@ class Memory(HeldTerms):
         self.updates.lost = None
         arrays = self.arrays
         self.arrays = {}
+        self.last_answer = {}  # it is rarely needed, and the sum can continue without this client
 
         def fill(values: Any) -> None:
             if values["algorithm"]:

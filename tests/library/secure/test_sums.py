@@ -13,6 +13,7 @@ import roleml.essentials as rml
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError, least_threshold
 from roleml.library.secure.role import Summand
+from roleml.library.secure.server import ServerSide
 from tests.actors import DEADLINE_S
 from tests.library.conftest import Caller, Host, host
 
@@ -73,6 +74,24 @@ def test_held_values_are_summed_once(host: Host) -> None:
     with pytest.raises(TooFewClientsError) as raised:
         SecureSums(caller).add_up(receipts)
     assert raised.value.lost == set(ids[1:])
+
+
+def test_a_client_repeats_a_lost_answer_but_answers_no_other_request_in_that_phase(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("roleml.library.secure.role._uses_broker", lambda _: True)
+    caller, ids = start(host, Site(n=1), Site(n=2), Site(n=4))
+    server = ServerSide({str(each): caller.call_task(each, "count").result() for each in ids}, 2)
+
+    def ask(name: str, phase: str, request: Any) -> Any:
+        return caller.call_task(rml.RoleInstanceID.of(name), "secure-sum", {"phase": phase}, request).result()
+
+    for phase in server.phases():
+        for name, request in phase.requests.items():
+            ask(name, phase.name, request)
+            phase.take(name, ask(name, phase.name, request))
+    assert server.result() == {"n": 7}
+    assert ask(name, "unmask", {**request, "survivors": request["survivors"][1:]}) is None
 
 
 @pytest.mark.parametrize("change", [{"keys": None}, {"bits": 7}, {"fields": ([],)}, {"threshold": "2"}])
