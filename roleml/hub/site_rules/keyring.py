@@ -74,11 +74,19 @@ class KeysInUse:
         """The names of the sites, of which a long list has only the first ones."""
         return some_of(self.sites, _MOST_NAMES)
 
+    @property
+    def needs_confirmation(self) -> bool:
+        """True if the owner should compare the fingerprint. No other site has that of her key alone."""
+        return not self.is_confirmed and len(self.sites) > 1
+
     def describe_trust(self) -> list[str]:
         """Return sentences that say how far the owner relies on the hub."""
         if self.is_confirmed:
             lines = ["You have confirmed it, so each further key needs your consent."]
             consequence = ""
+        elif not self.needs_confirmation:
+            lines = ["There is nothing to compare until this site has the key of another one."]
+            consequence = " You still trust the hub for each missing key."
         else:
             lines = ["Compare it with the other sites, for example by phone. Until then, you trust the hub."]
             consequence = " Unless you confirm the fingerprint, you still trust the hub for each missing key."
@@ -90,7 +98,7 @@ class KeysInUse:
         """Return lines with the fingerprint, its meaning, and the command that confirms it."""
         lines = [f"the keys of {self.site_names} have the fingerprint {self.fingerprint}."]
         lines += self.describe_trust()
-        if not self.is_confirmed:
+        if self.needs_confirmation:
             lines.append(f"To confirm it: roleml runs {device_folder} --accept-keys {self.fingerprint}")
         return lines
 
@@ -249,7 +257,7 @@ class Keyring:
             (self._folder / _CONSENT).unlink(missing_ok=True)  # it cannot bring old keys back later
         elif settings.accept_keys == fingerprint(self._accepted):
             replace_text(self._folder / _CONFIRMED, fingerprint(self._accepted))
-        elif not (confirmed or consent):
+        elif not (confirmed or consent or settings.accept_keys):
             first = {name: wanted[name] for name in wanted.keys() & set(settings.sites) - self._met}
             self._store_accepted(self._accepted | first)
         self._report_keys_in_use(settings, wanted)

@@ -119,7 +119,7 @@ def _numbered_source(file: Path) -> str:
 
 def _keys_in_use_card(keys: KeysInUse) -> str:
     """Return the HTML with the fingerprint of the accepted keys, and a button until it is confirmed."""
-    button = "" if keys.is_confirmed else '<button class="button approve">Confirm</button>'
+    button = '<button class="button approve">Confirm</button>' if keys.needs_confirmation else ""
     return (
         '<h2>Keys in use</h2><div class="card">'
         + labelled_list([("sites", keys.site_names), ("fingerprint", keys.fingerprint)])

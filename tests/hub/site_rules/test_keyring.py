@@ -178,3 +178,15 @@ def test_owners_compare_the_keys_in_use_and_after_a_confirmation_a_late_key_need
     assert main(["runs", str(record.folder), "--accept-keys", printed(line)]) == 0
     assert "You have confirmed it" in sites.check_in("north", sites=invited)
     assert list(sites.accepted("north")) == invited
+
+
+def test_an_owner_who_names_another_fingerprint_trusts_no_first_key(sites: Sites) -> None:
+    sites.check_in("west")
+    line = sites.check_in("north", sites=[*SITES, "west"], accept_keys=fingerprint({}))
+    assert ("(new: west)" in line, list(sites.accepted("north"))) == (True, SITES)
+
+
+def test_the_first_owner_is_not_asked_to_confirm_her_own_key(tmp_path: Path, caplog) -> None:
+    caplog.set_level(logging.INFO, "roleml.hub")
+    line = Sites(tmp_path, caplog).check_in("north")
+    assert ("nothing to compare" in line, "--accept-keys" in line) == (True, False)
