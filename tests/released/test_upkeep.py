@@ -60,8 +60,8 @@ class Study(ExitStack):
     def broker(self):
         return PrivateBroker(self.home / ".local/share/roleml/hub-broker")
 
-    def type(self, command):
-        return type_in(self.home, [command], HOME=str(self.home), XDG_DATA_HOME="")
+    def type(self, command, package=ROOT):
+        return type_in(self.home, [command], HOME=str(self.home), XDG_DATA_HOME="", PYTHONPATH=str(package))
 
     def follow(self, heading, init_flags=""):
         """Type the next block of commands under a heading, and return their output."""
@@ -140,12 +140,13 @@ class Study(ExitStack):
             os.kill(next(iter(running.processes.values())), signal.SIGKILL)
         self.broker.stop()
 
-    def train(self, *sites):
+    def train(self, *sites, user_package=ROOT):
         """Train with a secure sum, in which exactly these sites must take part."""
         options = "model: mlp, data: patients, target: diagnosis, rounds: 1, updates: secure-sum"
         (self.home / "run.yaml").write_text(f"federated: {{{options}}}\nfleet: {{at_least: {len(sites)}}}")
         before = self._runs_at_sites()
-        said = self.type(f"roleml submit run.yaml --broker study/alice.invitation --watch {self._schema}")
+        command = f"python -m roleml submit run.yaml --broker study/alice.invitation --watch {self._schema}"
+        said = self.type(command, user_package)
         assert "test_accuracy" in said, said
         assert {name for name, count in self._runs_at_sites().items() if count > before[name]} == set(sites)
         self._schema = "--study 1"
@@ -176,8 +177,12 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.wait_for_log("hub", "expires in 3.0 days")
         code, said = run_program(study.home, "roleml", "status", "study/alice.invitation", "--strict")
         assert (code, "expires in 3.0 days" in said) == (1, True), said
+        monkeypatch.setattr(authority, "CERTIFICATE_DAYS", -0.5)  # nobody has read the warnings
+        authority.issue_certificate(study.broker.folder, ["localhost"])
+        code, said = run_program(study.home, "roleml", "status", "study/alice.invitation")
+        assert (code, "operator must renew it" in said) == (3, True), said
         assert "expires" not in study.follow("Renew the certificate")
-        study.train("north", "south")
+        study.train("north", "south", user_package=package_of(LAST_RELEASE))
 
         study.start("south")  # its owner upgrades too
         study.follow("Add a site")

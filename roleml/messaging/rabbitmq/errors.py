@@ -51,6 +51,11 @@ _TLS = {
     "record_layer_failure": _PLAIN,
 }
 _HOSTNAME_MISMATCH = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
+#: OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED -> advice
+_OUTSIDE_VALIDITY = {
+    9: "Check the clock of this machine",
+    10: "The broker's operator must renew it or its authority, as by repeating 'roleml broker up --host'",
+}
 
 
 def reply_code(error: BaseException | None) -> int:
@@ -244,7 +249,8 @@ def _advice(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
                 return (
                     "the broker's certificate is for another host: use that in the URL, or server_name=HOST"
                 )
-            return f"the broker's certificate is refused: {cause.verify_message}. Check {_authority(url)}"
+            advice = _OUTSIDE_VALIDITY.get(cause.verify_code, f"Check {_authority(url)}")
+            return f"the broker's certificate is refused: {cause.verify_message}. {advice}"
     said = " ".join(map(str, causes))
     for words, advice in _TLS.items():
         if words in said.lower():

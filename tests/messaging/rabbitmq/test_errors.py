@@ -77,3 +77,10 @@ def test_a_broker_that_ends_during_the_login_has_not_refused_the_user(guess: str
     error = getattr(pika.exceptions, guess)()
     error.__cause__ = pika.exceptions.StreamLostError("Transport indicated EOF")
     assert explain(URL, error).endswith("during the login, without a refusal; it may be restarting")
+
+
+@pytest.mark.parametrize(("code", "advice"), [(9, "the clock"), (10, "must renew it"), (20, "Check cafile")])
+def test_a_certificate_outside_its_dates_is_not_blamed_on_the_url(code: int, advice: str) -> None:
+    error = ssl.SSLCertVerificationError(1, "certificate verify failed")
+    error.verify_code, error.verify_message = code, "a reason"
+    assert advice in explain(URL, error)
