@@ -88,6 +88,7 @@ LINEAR = {"model": "torch.nn.Linear"}
 REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("reader", {"reader": "pandas.read_csv"}),
     ("loader_workers", {"loader_workers": 0}),
+    ("scale_pixels", {"scale_pixels": True}),
     ("weights", {"start_from": "first"}),
     ("validate_every", {"validate_every": 2}),
     ("test_only", {"start_from": "first", "test_only": True}),
@@ -121,6 +122,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
 ]
 #: the features of `REFUSED` that the last release lacks too
 UNRELEASED: set[str] = {
+    "scale_pixels",
     "local layers",
     "answers and messages",
     "stored streams",
