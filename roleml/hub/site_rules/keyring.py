@@ -99,7 +99,9 @@ class KeysInUse:
         lines = [f"the keys of {self.site_names} have the fingerprint {self.fingerprint}."]
         lines += self.describe_trust()
         if self.needs_confirmation:
-            lines.append(f"To confirm it: roleml runs {device_folder} --accept-keys {self.fingerprint}")
+            # Only a change that waits for consent has a complete command, so the two cannot be confused.
+            command = f"roleml runs {device_folder} --accept-keys FINGERPRINT"
+            lines.append(f"To confirm it, enter the fingerprint that they tell you: {command}")
         return lines
 
 
