@@ -233,13 +233,12 @@ class Supervisor:
         settings = self._settings()
         if not settings.is_free(datetime.datetime.now()):
             return OUTSIDE_HOURS + ", ".join(settings.hours)
-        least_mb = settings.min_free_mb or 1
         try:
-            is_full = shutil.disk_usage(self._folder).free < least_mb * 1e6
+            is_full = shutil.disk_usage(self._folder).free < settings.min_free_mb * 1e6
         except OSError as error:
             return explain(error)
         if is_full:
-            return f"its disk has less than {least_mb} MB free"
+            return f"its disk has less than {settings.min_free_mb} MB free"
         return ""
 
     def tend(self) -> None:

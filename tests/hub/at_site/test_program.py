@@ -163,3 +163,10 @@ def test_the_usage_of_a_process_includes_its_children(monkeypatch: pytest.Monkey
     assert activity._usage() == (3.0, 4.024)
     monkeypatch.setattr(activity, "_proportional_bytes", lambda _: 500_000)  # the child shares its pages
     assert activity._usage() == (3.0, 3.5)
+
+
+def test_without_a_limit_a_machine_works_on_a_file_system_that_reports_no_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
+    assert Supervisor("north", URL, tmp_path, lambda: DeviceSettings(min_free_mb=0)).paused() == ""
