@@ -25,6 +25,7 @@ from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.messages import RunView
 from roleml.hub.common.status_text import state_and_refusals
+from roleml.hub.common.submission import SITES_STORE_MODELS
 from roleml.library.models.files import load_params, model_file
 from roleml.library.prediction.client_weights import WHERE_SITES_KEEP_MODELS
 from roleml.library.prediction.predictor import Predictor
@@ -217,9 +218,11 @@ def _next_step_lines(run: Run) -> Iterator[Line]:
     if (run.folder / PREDICTOR).exists():
         description = description_in(run.folder)
         model = ", model" if needs_model(description) else ""
-        if description.get("partial"):
-            yield "predict", WHERE_SITES_KEEP_MODELS
-        else:
+        if description.get(SITES_STORE_MODELS):
+            yield "by site", WHERE_SITES_KEEP_MODELS
+        elif SITES_STORE_MODELS in description:
+            yield "warning", "the sites have stored no personal models, since the hub needs a later RoleML"
+        if not description.get("partial"):
             yield "predict", f"later, federated.load({folder!r}{model}).predict(samples)"
     if any(file.suffix != ".json" for file in files) and not value_at(run.details, OPTIONS, "epsilon"):
         yield "continue", f"the same call with start_from={folder!r}"

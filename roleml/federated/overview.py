@@ -499,6 +499,8 @@ class Overview:
         clients = list(stored_clients(outcome.run.folder, self.experiment.notes.clients))
         if clients:
             yield "by client", f"{clients_file(Path(folder))}, for {some(clients, 3)}"
+        elif self._has_noise() and self._has_personal_models():
+            yield "note", "the run stores no personal models, since its noise would not protect them"
         if self.partial:
             yield "note", _CANNOT_PREDICT
         if clients or not self.partial:
@@ -567,6 +569,10 @@ class Overview:
             if experiment.has_auto_workers:
                 workers = useful_workers(experiment)
             return suggested_stack(self.plan, self.model, min(per_round, self.plan.clients) // workers)
+
+    def _has_noise(self) -> bool:
+        with importing_from([self.plan.folder]):
+            return any(step.cls.private for step in read_steps(self._method.updates or ()))
 
     def _has_personal_models(self) -> bool:
         with importing_from([self.plan.folder]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import traceback
 from pathlib import Path
 
 import pandas as pd
@@ -12,7 +13,10 @@ import transformers
 
 from roleml import federated
 from roleml.cli.main import main
+from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.data import read
+from roleml.library.data.schema import Schema
+from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.models.torch.pretrained import PretrainedModel
 from tests.federated.chat_models import TEMPLATE, WORDS, instructions, write_language_model
 
@@ -143,3 +147,39 @@ def test_predict_gives_the_learnt_answers(tmp_path, template, capsys):
     Path("new.json").write_text(json.dumps(ROWS))
     assert main(["predict", str(run.folder), "new.json"]) == 0
     assert "new.json,1,w3 w4" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("failure", ["raise_exception(signs)", "('%(' ~ signs ~ ')s') % {}"])
+def test_the_error_of_a_template_stays_at_a_site_with_rules(tmp_path, monkeypatch, capsys, failure):
+    template = "{% set signs = '!?' * messages[0].content.count('w') %}{{ signs and " + failure + " }}"
+    model = PretrainedModel(name=write_language_model(tmp_path / "model", template))
+    batches = list(read(ROWS, test=0, validation=0, **ALPACA).batches("all"))
+    with pytest.raises(ValueError, match=r"refuses a list of messages: .*!"):
+        model.test(batches)
+    monkeypatch.setenv(FLOORS, "")
+    impose(Floors(active=True), tmp_path / "floors.json")
+    with pytest.raises(ValueError, match="own log has the reason") as raised:
+        model.test(batches)
+    assert "!?" not in "".join(traceback.format_exception(raised.value))
+    assert "!?" in capsys.readouterr().err
+
+
+def test_messages_survive_a_conversion_from_parquet_to_csv(model):
+    pd.DataFrame([{"messages": CHAT}] * 2).to_parquet("chats.parquet")
+    pd.read_parquet("chats.parquet").to_csv("chats.csv", index=False)
+    assert_loss_of_transformers(model, read("chats.csv", test=0, validation=0), [CHAT_TOKENS] * 2)
+
+
+@pytest.mark.parametrize(("answer", "warns"), [(["w1", "w2"], True), ("| w1 | w2 |", False)])
+def test_a_list_of_answers_gives_a_warning(answer, warns):
+    data = read([{**row, "output": answer} for row in ROWS], test=0, validation=0, **ALPACA)
+    assert any("'output' has lists" in each for each in data.warnings) == warns
+
+
+def test_answers_need_current_sites_also_without_a_schema_or_with_a_merged_one():
+    schema = read(ROWS, test=0, validation=0, **ALPACA).schema.to_dict()
+    merged = Schema.merged([{**schema, "conversations": False}, schema]).to_dict()
+    for options in (ALPACA, {"schema": merged}):
+        dataset = {"constructor": "data", "constructor_args": {"source": "rows.json", **options}}
+        config = {"roles": {"north": {"trainer": {"class": "trainer", "impl": {"dataset": dataset}}}}}
+        assert "answers and messages" in needed_features(config, None, has_weights=False, sampled=None)

@@ -128,3 +128,10 @@ def test_only_the_name_of_a_layer_needs_current_sites(tmp_path, name, is_needed)
     experiment = experiment_of(model=f"{__name__}.network", data="sample.npz", algorithm=keeping(name))
     study = Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().study
     assert ("local layers" in study.needs) == is_needed
+
+
+def test_a_run_with_noise_says_that_it_stores_no_personal_models():
+    run = train("ditto", nn.Linear(6, 3), rounds=1, epsilon=8)
+    assert "stores no personal models" in " ".join(str(run).split())
+    with pytest.raises(ValueError, match="noise rules out"):
+        run.for_client("east")

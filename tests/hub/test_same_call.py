@@ -371,12 +371,20 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
     paths = [world.folder / "answers" / f"{site}.json" for site in sorted(SITES)]
     options = {**OPTIONS, "text": ["instruction", "input"], "target": "output", "lr": 0.01, "test": 0}
     options["model"] = write_language_model(Path("chat").absolute())
+    options["algorithm"] = "ditto"
     simulated = federated.train(data=paths, **options)
     real = federated.train(
         data=paths[0], **options, **at_hub(world) | {"fleet": {"at_least": 3, "data": "answers"}}
     )
     assert_same_weights(simulated, real)
     assert real.predict(["w1 w2"]) == simulated.predict(["w1 w2"])
+    assert "each site keeps its personal model" in " ".join(str(real).split())
+    expected = simulated.for_client("north").predict(["w1 w2"])
+    shutil.rmtree("chat")  # a site's owner does not have the submitter's folder
+    folder = re.findall("personal model is in (.+)", world.log("north"))[-1]
+    personal = federated.load(folder)
+    assert personal.predict(["w1 w2"]) == expected
+    assert Path(personal.model.name_or_path).is_relative_to(folder)
 
 
 @pytest.mark.parametrize(

@@ -76,3 +76,19 @@ def test_an_old_site_still_trains_and_a_warning_says_that_it_stores_no_personal_
         run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=2, **at_hub)
     assert "no personal model is stored for south (it needs a later RoleML)" in " ".join(str(run).split())
     assert len(federated.load(tmp_path / "roleml-north/models/run-1").predict("rows.csv")) == 300
+
+
+@pytest.mark.broker
+def test_a_warning_says_that_sites_store_no_personal_models_under_an_old_hub(
+    broker_node, broker_vhost, package_of, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "rows.csv").write_text("a,label\n" + "".join(f"{n},{'xy'[n % 2]}\n" for n in range(300)))
+    with world_on(broker_node, broker_vhost, tmp_path, ["north"]) as world:
+        world.configure("north", data={"rows.csv": "rows.csv"})
+        world.start("hub", PYTHONPATH=package_of("2fab5f2"))
+        world.start_all("north")
+        algorithm = {"type": "fedbn", "options": {"local": ["bias_1"]}}
+        run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=1, hub=world.urls["alice"])
+    assert "the sites have stored no personal models" in " ".join(str(run).split())
+    assert not (tmp_path / "roleml-north/models").exists()

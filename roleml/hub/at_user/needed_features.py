@@ -48,7 +48,7 @@ def needed_features(
         "local layers": any(
             _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles
         ),
-        "answers and messages": any(value_at(each, "schema", "conversations") for each in readings_in(roles)),
+        "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "weights": has_weights,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},
@@ -61,6 +61,13 @@ def needed_features(
             if any(options_of(role).get(name) for role in roles):
                 features.append(name)
     return list(dict.fromkeys(features))
+
+
+def _reads_conversations(reading: Mapping[str, Any]) -> bool:
+    """Return True if data have answers or messages. A handwritten configuration may have no schema."""
+    if reading.get("schema"):
+        return bool(value_at(reading, "schema", "conversations"))
+    return reading.get("task") == "text" and bool(reading.get("target"))
 
 
 def _keeps_whole_layers(algorithm: Any, sampled: Description | None) -> bool:

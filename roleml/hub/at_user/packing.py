@@ -22,7 +22,7 @@ from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
-from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
+from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.hub.site_rules.proposal import class_of, options_of, roles_in
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
@@ -201,7 +201,7 @@ class Draft:
             files=files if self.key_file else {},
             short=with_released_names(plain(experiment.short)),
             # generated roles have a schema, and the data of any other run are not those of the sites
-            predictor=plain(describe_model(experiment, read=is_generated)),
+            predictor=_predictor_for_hub(experiment, is_generated=is_generated),
             used={name: path_by_content[code] for name, code in used.items() if code in path_by_content},
             honours=honours,
             purpose=self.purpose,
@@ -295,6 +295,18 @@ def _require_commands(experiment: Experiment) -> None:
         )
     if experiment.conductor_deploys():
         raise CommandError("the hub deploys a submitted run; remove the method 'deploy' from its Conductor")
+
+
+def _predictor_for_hub(experiment: Experiment, *, is_generated: bool) -> dict[str, Any] | None:
+    """Return the value of `Study.predictor`. `is_generated` says that the roles come from a short form."""
+    predictor: dict[str, Any] | None = plain(describe_model(experiment, read=is_generated))
+    if predictor and is_generated:
+        from roleml.library.algorithms.registry import has_personal_models, make_algorithm  # needs NumPy
+
+        with importing_from(experiment.sources):
+            if has_personal_models(make_algorithm(experiment.description.method.algorithm)):
+                predictor[SITES_STORE_MODELS] = False
+    return predictor
 
 
 def _actors_for_devices(fleet: FleetOptions, experiment: Experiment) -> list[str]:

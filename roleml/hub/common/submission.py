@@ -78,6 +78,9 @@ FEATURES = (
     "deadline_s",
     "wait_for_lost",
 )
+#: A key of `Study.predictor` in a run with personal models. The submitter writes False, and a hub that asks
+#: its sites to store these models writes True. A hub of an earlier release leaves the value as it is.
+SITES_STORE_MODELS = "sites_store_models"
 #: Versions without `Study.needs` ignore that field, but refuse a run with an unknown key in `fleet`, and
 #: quote the key. So an encoded study that needs any feature has such a key, with this beginning.
 _FOR_EARLIER_VERSIONS = "this run needs a later RoleML for "

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.models.sent_weights import sent_pretrained_folder
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text, replacing
@@ -41,5 +43,9 @@ def _write_model(folder: Path, config: Mapping[str, Any], short: Any, model: Any
     description = described(config, read=False)
     if description is not None:
         description |= {"partial": False, "short_form": plain(short)}
+        pretrained = sent_pretrained_folder()
+        if pretrained is not None:  # the adapters need it, and the site deletes an ended run's weights
+            copy = shutil.copytree(pretrained, folder.absolute() / "pretrained", dirs_exist_ok=True)
+            description["model"]["arguments"]["name"] = str(copy)
         replace_text(folder / PREDICTOR, json.dumps(description, indent=1, default=plain) + "\n")
     sys.stderr.write(f"this site's personal model is in {folder}\n")  # a logger would send the line

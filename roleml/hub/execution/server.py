@@ -24,7 +24,7 @@ from roleml.experiments.unfinished import check_finished
 from roleml.hub.common.checksums import CHANGED_SITES, changed_data_warning, site_checksum
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.status_text import describe_classes
-from roleml.hub.common.submission import RECORDER, Study
+from roleml.hub.common.submission import RECORDER, SITES_STORE_MODELS, Study
 from roleml.hub.execution.journal import (
     data_caveats,
     data_checksums,
@@ -252,7 +252,10 @@ class Server(ExitStack):
             self._store_caveats(self._outcome.result)
             require_written(text for actor in self._actors.values() for text in unwritten(actor))
             self._store_classes_of_trees()
-            end_run(self._judged, self._run, self._outcome, self._study.predictor)
+            predictor = self._study.predictor
+            if predictor and SITES_STORE_MODELS in predictor:
+                predictor = {**predictor, SITES_STORE_MODELS: True}
+            end_run(self._judged, self._run, self._outcome, predictor)
         elif BEST_SO_FAR in self._run.details:
             self._store_caveats(self._run.result)
             if self._study.predictor is not None:

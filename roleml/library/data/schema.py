@@ -149,7 +149,7 @@ class Schema:
             mean,
             std,
             first.target_pixels,
-            first.conversations,
+            any(each.conversations for each in schemas),  # an earlier release does not recognise them
         )
 
 

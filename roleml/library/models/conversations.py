@@ -11,6 +11,8 @@ from typing import Any
 ChatMessage = dict[str, Any]
 
 _KEY = re.compile(r"""["'](role|content|from|value)["']\s*:""")
+#: a quoted string, or else two dicts without a comma, as pandas writes the NumPy arrays of a Parquet file
+_STRING_OR_GAP = re.compile(r"""('(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")|\}\s+\{""")
 #: the speakers of the ShareGPT format, whose messages have the keys `from` and `value`
 _SHAREGPT_ROLES = {"human": "user", "gpt": "assistant"}
 
@@ -95,6 +97,7 @@ def as_prompt_rows(samples: Any, columns: Sequence[str]) -> Any:
 
 def _parse_python_list(cell: str) -> Any:
     """Parse `[{...}, {...}]` as pandas writes it, or `{...}|{...}|` as `as_cell` does. Else return None."""
+    cell = _STRING_OR_GAP.sub(lambda found: found[1] or "}, {", cell)
     try:
         node = ast.parse(cell.removesuffix("|"), mode="eval").body
         if not cell.endswith("|"):

@@ -34,6 +34,13 @@ def provide_weights(weights: Mapping[str, bytes], folder: Path) -> None:
         file.write_bytes(content)
 
 
+def sent_pretrained_folder() -> Path | None:
+    """Return the folder of the pretrained model that came with this process's run, if there is just one."""
+    root = os.environ.get(WEIGHTS_FOLDER)
+    folders = [each for each in Path(root).iterdir() if each.is_dir()] if root else []
+    return folders[0] if len(folders) == 1 else None
+
+
 def _path_of(name: str) -> Path:
     """Return the path of sent weights on this machine. Raise ValueError if `name` cannot be one of them."""
     if not os.environ.get(WEIGHTS_FOLDER) or not WEIGHTS_NAME.fullmatch(name):

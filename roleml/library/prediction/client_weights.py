@@ -43,7 +43,8 @@ def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> 
     if file is None or not actors:
         raise ValueError(
             f"the run in {folder} has no models of single clients. A complete simulation of fedbn, ditto, "
-            f"gossip or local has them; on real sites, {WHERE_SITES_KEEP_MODELS}"
+            f"gossip or local has them, but noise rules out personal models; on real sites, "
+            f"{WHERE_SITES_KEEP_MODELS}"
         )
     actor = actors.get(client, client)
     if actor not in actors.values():

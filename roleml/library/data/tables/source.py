@@ -25,6 +25,7 @@ from roleml.library.data.tables.text_columns import (
     are_answers,
     conversations_in,
     has_messages,
+    has_plain_lists,
     unused_text_notes,
 )
 from roleml.shared.errors import option_error
@@ -255,6 +256,11 @@ def _use_texts(source: TableSource, texts: list[str], answers: list[str]) -> Non
     source.noun = "texts"
     if source.has_conversations:
         source.take = partial(conversations_in, table, texts, answers)
+        source.warnings += [
+            f"the column {name!r} has lists, so the model gets '|' after each entry; give each row one text"
+            for name in texts + answers
+            if has_plain_lists(table, name)
+        ]
     else:
         source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
     if answers and source.labels is not None:

@@ -10,8 +10,8 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 
 import torch
-from jinja2 import TemplateError
 
+from roleml.library.floors import floors, warn_owner
 from roleml.library.models.conversations import ChatMessage, Conversation, Instruction
 
 
@@ -77,8 +77,13 @@ class AnswerTokenizer:
             return str(
                 self._tokenizer.apply_chat_template(messages, tokenize=False, add_generation_prompt=as_prompt)
             )
-        except TemplateError as error:
-            raise ValueError(f"the model's chat template refuses a list of messages: {error}") from error
+        except Exception as error:  # a template is a program, and can raise any error
+            refusal = "the model's chat template refuses a list of messages"
+            if not floors().active:
+                raise ValueError(f"{refusal}: {error}") from error
+            # its text could spell a row in punctuation or public words, which a site's censor lets pass
+            warn_owner(f"{refusal}: {error!r}")
+        raise ValueError(f"{refusal}; the site's own log has the reason")
 
     def end_ids(self) -> list[int]:
         """Return the tokens that end an answer: the tokenizer's own, and that of its chat template."""
