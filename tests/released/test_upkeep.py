@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.site_rules.keyring import pending_key_change
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.rabbitmq.private import authority
@@ -185,6 +186,7 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.train("north", "south", user_package=package_of(LAST_RELEASE))
 
         study.start("south")  # its owner upgrades too
+        assert "broker down --host" in study.type("roleml broker down")
         study.follow("Add a site")
         study.join("west")
         study.accept_keys("north", "south")
@@ -200,7 +202,12 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         assert "set 'password' in your invitation" in study.follow("Change a password")
         study.wait_for_log("north", "is deleted")
         assert study.is_locked_out("north")
+        owner_warnings = SiteRecord(study.folder / "north/roleml-north").faults
+        wait_until(lambda: "current 'password'" in "".join(owner_warnings()), DEADLINE_S)
+        wait_until(lambda: "new password" in study.type("roleml status study/alice.invitation"), DEADLINE_S)
         study.copy_key("north", "password")
+        assert not owner_warnings()
+        assert not UnusedPasswords(study.home / "study/roleml-hub").sites()
         study.train("north", "west")
 
         study.stop("hub")

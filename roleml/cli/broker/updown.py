@@ -283,6 +283,8 @@ def down(arguments: argparse.Namespace) -> int:
         print(f"stopped; {kept}")
     else:
         print(f"no broker runs in {broker.folder}")
+        if not (arguments.host or arguments.folder) and Endpoint.read(default_folder(for_sites=True)):
+            print("to stop the broker of a study, use: roleml broker down --host", file=sys.stderr)
     return 0
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import RESERVED
 from roleml.hub.site_rules.settings import HubSettings
+from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
 
@@ -55,10 +56,20 @@ def changed_membership(
         for name in set(named).intersection(arguments.remove):
             raise CommandError(f"{name} is both added and removed; for a new password, use --rotate {name}")
     members = Membership(**lists, added=added, removed=arguments.remove, rotated=arguments.rotate)
+    for name in set(members.rotated).intersection(members.removed):
+        raise CommandError(f"{name} is in both --rotate and --remove; choose one of them")
+    if not known and not added:
+        raise CommandError(
+            f"{arguments.folder} has no sites and users; name the folder of your study, or begin one with "
+            "names, as in --sites north,south --users alice"
+        )
     unknown = set(members.removed) - (known - {HUB})
     unknown |= set(members.rotated) - {HUB, *members.names}
     if unknown:
-        raise CommandError(f"the hub in {arguments.folder} has no site or user {', '.join(sorted(unknown))}")
+        raise CommandError(
+            f"the hub in {arguments.folder} has no site or user {', '.join(sorted(unknown))}; "
+            f"it has {some_of(sorted(known - {HUB})) or 'none'}"
+        )
     _check_lists(members)
     return members
 

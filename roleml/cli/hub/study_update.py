@@ -22,6 +22,7 @@ from roleml.hub.at_hub.invitations import (
     write_hub_file,
 )
 from roleml.hub.at_hub.study_rules import RULES_FILE, merge_rules, read_rules_file, store_rules, stored_rules
+from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.settings import HubSettings, read_settings
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
@@ -80,6 +81,9 @@ def update_study(arguments: argparse.Namespace) -> None:
             steps.append(first_step)
     for name in members.removed:
         (folder / f"{name}{SUFFIX}").unlink(missing_ok=True)
+    if before.folder:
+        for name in set(members.rotated).intersection(members.devices):
+            UnusedPasswords(Path(before.folder)).add(name)
     # The hub's file comes last, so that a repeated command still notices an interrupted move.
     write_hub_file(file, _hub_keys(file, members, broker) | hub_login)
 

@@ -26,6 +26,7 @@ from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
 from roleml.hub.at_hub.schedule import Schedule, Ticket
 from roleml.hub.at_hub.store import State, Store
+from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.at_hub.views import device_views, hub_pause, run_view
 from roleml.hub.common.messages import (
     BUSY_S,
@@ -112,6 +113,7 @@ class Hub(Role, Runnable):
         #: the keys at the last search for sites that need a notice
         self._announced_keys: dict[str, str] = {}
         self._keys = KeyDirectory(runs.with_name("keys.json"))
+        self._unused_passwords = UnusedPasswords(runs.parent)
         self._is_connected = is_connected
         self._record = Record(runs.with_name(HUB_RECORD))
         self._archive = Archive(runs.with_name("archive"), self._record)
@@ -137,6 +139,7 @@ class Hub(Role, Runnable):
         now = time.time()
         schedule.tickets = {ticket.number: ticket for ticket in state.tickets}
         self._last_deleted = state.last_deleted
+        schedule.locked_out = self._unused_passwords.sites()
         for name, labels in state.devices.items():
             schedule.check_in(name, CheckIn(labels=labels, works_for=state.works_for.get(name)), now)
             schedule.lose(name, now)
@@ -166,7 +169,10 @@ class Hub(Role, Runnable):
             settings = self._settings()
             schedule = self._schedule
             with self._lock:
-                removed = [] if settings is self._applied else self._remove_unadmitted(settings)
+                removed = []
+                if settings is not self._applied:  # `hub init` also writes the file for a new password
+                    schedule.locked_out = self._unused_passwords.sites()
+                    removed = self._remove_unadmitted(settings)
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
                 has_news |= schedule.advance(time.time())
@@ -296,6 +302,9 @@ class Hub(Role, Runnable):
                     self._schedule.excuse_devices(self._heard + QUIET_S, now)
                 self._heard = now
             keys, self._schedule.key_fingerprint = self._keys.offer(settings)
+            if name in self._schedule.locked_out:
+                self._schedule.locked_out.remove(name)
+                self._unused_passwords.discard(name)
             self._schedule.check_in(name, state, now)
             orders = replace(self._schedule.orders(name), keys=keys)
             answer = self._sites.answer(name, state, orders, self._schedule.key_fingerprint)

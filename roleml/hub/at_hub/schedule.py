@@ -177,6 +177,8 @@ class Schedule:
         self.key_fingerprint = ""
         #: the sites in the hub's file, whether they have joined or not
         self.invited: list[str] = []
+        #: the sites that have not checked in since their password changed
+        self.locked_out: set[str] = set()
         #: the sites whose next check-in would prove that others are away, and not the broker
         self.witnesses: set[str] = set()
 
@@ -602,7 +604,7 @@ class Schedule:
         if self.activity(name, ticket).error:
             return SiteAbsence.FAILED
         if not member.online:
-            return SiteAbsence.OFFLINE
+            return SiteAbsence.LOCKED_OUT if name in self.locked_out else SiteAbsence.OFFLINE
         if member.told.paused.startswith(LOCKED_OUT):
             return SiteAbsence.LOCKED_OUT
         if member.told.paused:

@@ -102,7 +102,7 @@ def device_views(
         detail = ", ".join(f"run {n}" for n in runs if n in visible)
         if not member.online:
             state = "offline"
-            detail = f"for {ago(now - member.seen)}"
+            detail = _describe_offline(schedule, name, now)
         elif member.told.paused:
             state = "paused"
             detail = member.told.paused
@@ -175,10 +175,16 @@ def _describe_absence(schedule: Schedule, name: str, ticket: Ticket, now: float)
     if member is None:
         return "offline"
     if not member.online:
-        return f"offline for {ago(now - member.seen)}"
+        return f"offline {_describe_offline(schedule, name, now)}"
     if ticket.token in member.told.unapproved:
         return "its owner has not approved the run yet"
     return member.told.paused and f"paused: {member.told.paused}"
+
+
+def _describe_offline(schedule: Schedule, name: str, now: float) -> str:
+    """Return words such as "for 2 min" about an offline site, with the cause if the hub knows it."""
+    cause = ": it has not logged in with its new password" if name in schedule.locked_out else ""
+    return f"for {ago(now - schedule.members[name].seen)}{cause}"
 
 
 def _seems_to_hang(activity: Activity) -> bool:

@@ -130,9 +130,9 @@ class Device(Role, Runnable):
         self._store_for_trials([])  # the settings may change while the site is off
 
     def _pause(self, seconds: float, decisions: object) -> None:
-        """Wait until this role is woken. While the site has runs, also watch for new `_owner_decisions`."""
+        """Wait until this role is woken. With runs or unaccepted keys, also watch the `_owner_decisions`."""
         end_s = time.monotonic() + seconds
-        step_s = BUSY_S if self._judged else IDLE_S
+        step_s = BUSY_S if self._judged or self._told.unaccepted_keys else IDLE_S
         while not self._wake.wait(min(step_s, end_s - time.monotonic())):
             if time.monotonic() >= end_s or self._owner_decisions() != decisions:
                 break

@@ -205,6 +205,7 @@ def stand_by(
         try:
             with present_while(actor.is_connected, ready_file):
                 while not failed.is_set():
+                    parts.login.is_connected = actor.is_connected()
                     parts.tend()
                     parts.wait_for_work(TEND_S)
         finally:

@@ -117,6 +117,11 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
             lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
         elif device.warning:
             lines.append(printable(f"    warning: {device.warning}"))
+    doubters = [each.name for each in devices if each.unaccepted_keys]
+    if doubters and not details:
+        unaccepted = abbreviate_names(sorted({name for each in devices for name in each.unaccepted_keys}))
+        text = f"new keys ({unaccepted}) wait for the consent of {abbreviate_names(doubters)}"
+        lines.append(printable(text))
     return lines
 
 

@@ -38,12 +38,18 @@ class LoginWatch:
         self._show = show
         #: the reason why the machine is locked out, or an empty text. Others read it, so it quotes nothing
         self.refusal = ""
+        #: the state of the machine's own connection, which its program sets before each call of `tend`
+        self.is_connected = True
+        #: the refusal that the owner sees
+        self._shown = ""
+        self._is_for_owner_only = False
         self._trial: Future[None] | None = None
         self._tried_s = time.monotonic()
         self._pause_s = FIRST_PAUSE_S
 
     def check(self) -> None:
         """Begin a trial login, unless one is under way."""
+        self._is_for_owner_only = False
         if self._trial is None:
             self._trial = in_background(self._log_in)
 
@@ -52,11 +58,17 @@ class LoginWatch:
         self._pause_s = FIRST_PAUSE_S
 
     def tend(self, *, is_idle: bool) -> None:
-        """Take the outcome of a trial, or begin one that is due. A run that works is not put in doubt."""
+        """Take the outcome of a trial, or begin one that is due. A run that works is not put in doubt.
+
+        Without a connection, a refusal only informs the owner. It pauses nothing, since the machine is away
+        anyway, and its runs must continue as soon as a restored broker has its users again.
+        """
         passed_s = time.monotonic() - self._tried_s
         if self._trial is None:
-            if (self.refusal and passed_s >= self._pause_s) or (is_idle and passed_s >= CHECK_S):
+            is_in_doubt = self._shown or not self.is_connected
+            if (is_in_doubt and passed_s >= self._pause_s) or (is_idle and passed_s >= CHECK_S):
                 self.check()
+                self._is_for_owner_only = not self.is_connected
         elif self._trial.done():
             error = self._trial.exception()
             self._trial = None
@@ -65,14 +77,20 @@ class LoginWatch:
                 self._record_success()
             elif isinstance(error, MsgConnectionError) and not may_pass(error):
                 self._record_refusal(error)
+            elif not self.is_connected:
+                self._lengthen_pause()
+
+    def _lengthen_pause(self) -> None:
+        self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
 
     def _log_in(self) -> None:
         connect(BrokerURL.parse(self._broker, self._name), "trial login").close()
 
     def _record_success(self) -> None:
-        if self.refusal:
+        if self._shown:
             logger.info("the broker accepts the login of %s again", self._name)
             self._show("")
+        self._shown = ""
         self.refusal = ""
         self._pause_s = FIRST_PAUSE_S
 
@@ -83,10 +101,12 @@ class LoginWatch:
         else:
             refusal = f"{LOCKED_OUT}; its log names the certificate, proxy or permission at fault"
             advice = "If this machine's file has to change, restart it afterwards"
-        if refusal == self.refusal:
-            self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
+        if not self._is_for_owner_only:
+            self.refusal = refusal
+        if refusal == self._shown:
+            self._lengthen_pause()
             return
-        self.refusal = refusal
+        self._shown = refusal
         explanation = f"{self._name} takes no part in runs, since it {error}. {advice}"
         logger.warning("%s", explanation)
         self._show(explanation)

@@ -35,15 +35,15 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     waiting = [run for run in runs if run.state == "waiting"]
     others = [run for run in runs if run.is_open and run.state != "waiting"]
     ended = [run for run in reversed(runs) if not run.is_open]
+    change = pending_key_change(record.folder)
     figures = {
-        "waiting for you": len(waiting),
+        "waiting for you": len(waiting) + (change is not None),
         "running": sum(run.state == "running" for run in runs),
         "ended": len(ended),
         "sent in all": size(sum(run.nbytes for run in runs)),
     }
     page = page_header(record.folder.absolute().name, figures)
     page += "".join(note(fault, "bad") for fault in record.faults())
-    change = pending_key_change(record.folder)
     if change is not None:
         page += _key_change_card(change)
     for title, group in (("Waiting for your approval", waiting), ("Open runs", others)):

@@ -363,6 +363,22 @@ def test_a_wrong_change_of_members_changes_nothing(users: dict[str, Any], words:
     assert (users, Path("study/hub.yaml").read_text()) == before
 
 
+@pytest.mark.parametrize(
+    ("words", "text"),
+    [
+        ("study --remove sout", "no site or user sout; it has alice, carol, north, south"),
+        ("study --rotate north --remove north", "north is in both --rotate and --remove"),
+        ("stdy --rotate north", "name the folder of your study"),
+    ],
+)
+def test_a_mistyped_change_of_members_says_what_would_be_right(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str], words: str, text: str
+) -> None:
+    init(*NAMES)
+    assert main(["hub", "init", *words.split(), *PLAIN]) == 2
+    assert text in " ".join(capsys.readouterr().err.split())
+
+
 def test_only_the_folder_of_a_study_replaces_passwords_that_it_lacks(
     users: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:

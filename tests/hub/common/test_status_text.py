@@ -136,3 +136,9 @@ def test_a_device_names_only_the_runs_that_the_user_may_see() -> None:
         DeviceView("north", "busy", "run 1", ["gpu"], "0.4"),
     ]
     assert device_views(schedule, [], 27)[-1] == DeviceView("north", "busy", "", ["gpu"], "0.4")
+
+
+def test_the_table_of_sites_says_whose_consent_a_new_key_lacks() -> None:
+    sites = [DeviceView(name, "free", unaccepted_keys=["west"]) for name in ("north", "south")]
+    lines = device_table([*sites, DeviceView("west", "free")])
+    assert lines[-1] == "new keys (west) wait for the consent of north, south"
