@@ -68,7 +68,7 @@ def changed_membership(
     if unknown:
         raise CommandError(
             f"the hub in {arguments.folder} has no site or user {', '.join(sorted(unknown))}; "
-            f"it has {some_of(sorted(known - {HUB})) or 'none'}"
+            f"it has {some_of(sorted(known - {HUB}), 20) or 'none'}"
         )
     _check_lists(members)
     return members
