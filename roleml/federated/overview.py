@@ -517,6 +517,8 @@ class Overview:
                 to_continue["output"] = f"{folder}-more"
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _command_with_options(command, to_continue)
+            if clients and not self._resumable and self._has_personal_models():
+                yield "note", "with 'start_from', personal models would begin anew; a 'checkpoint' keeps them"
         if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
             stack = self._suggested_stack
             if stack:

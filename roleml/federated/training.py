@@ -105,6 +105,11 @@ def evaluate(
         run: the result of `train`, or the folder of a run, its id, or `last`. RoleML runs no code that
             only a folder names, so a folder needs your own `model`, `loss` and `evaluate` again.
     """
+    if not isinstance(run, str | os.PathLike):
+        raise TypeError(
+            f"'run' is a {type(run).__name__}; pass the result of 'train', or the folder of a run. To test "
+            "a personal model, score the results of its method 'predict'"
+        )
     if options.get("start_from") is not None:
         raise CommandError("'start_from' has no effect on a test, whose model is that of 'run'; remove it")
     arguments = without_empty({**options, "model": model})

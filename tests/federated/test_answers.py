@@ -124,6 +124,8 @@ def test_notes_name_unused_texts_missing_answers_and_cut_answers(model, capsys):
     [
         ([{"messages": CHAT}] * 4, {}, "has no chat template"),
         (ROWS, {**ALPACA, "model_args": {"max_tokens": 1}}, "cuts off all answers"),
+        (ROWS, {**ALPACA, "validation": ROWS, "model_args": {"max_tokens": 1}}, "raise 'max_tokens'"),
+        (ROWS, {**ALPACA, "text": "instruction,input"}, r"the list '\[instruction, input\]'"),
         (ROWS, {"target": "output", "task": "text"}, "name the column of the prompts"),
         (ROWS, {**ALPACA, "text": "output"}, "not a part of 'text'"),
         ((["w1", "w2"] * 2, ["w3", "w4"] * 2), {"task": "text"}, "would not learn the targets"),
@@ -183,3 +185,10 @@ def test_answers_need_current_sites_also_without_a_schema_or_with_a_merged_one()
         dataset = {"constructor": "data", "constructor_args": {"source": "rows.json", **options}}
         config = {"roles": {"north": {"trainer": {"class": "trainer", "impl": {"dataset": dataset}}}}}
         assert "answers and messages" in needed_features(config, None, has_weights=False, sampled=None)
+
+
+def test_a_first_batch_whose_answers_are_cut_off_does_not_count(model):
+    rows = [{**ROWS[0], "instruction": "w1 " * 20}, *ROWS]
+    options = {**ALPACA, "clients": 1, "batch_size": 1, "model_args": {"max_tokens": 12}}
+    with_long, without = (train(model, rows, validation=part, test=part, **options) for part in (rows, ROWS))
+    assert with_long.result["test_loss"] == pytest.approx(without.result["test_loss"])

@@ -135,3 +135,28 @@ def test_a_run_with_noise_says_that_it_stores_no_personal_models():
     assert "stores no personal models" in " ".join(str(run).split())
     with pytest.raises(ValueError, match="noise rules out"):
         run.for_client("east")
+
+
+@pytest.mark.parametrize("algorithm", [keeping("head"), "ditto"])
+def test_start_from_says_that_the_personal_models_begin_anew(algorithm, caplog, capsys):
+    first = train(algorithm, rounds=1)
+    assert "personal models would begin anew" in capsys.readouterr().out
+    for resume in (False, True):
+        caplog.clear()
+        train(algorithm, rounds=1 + resume, start_from=first, checkpoint="saved", resume=resume, quiet=True)
+        assert ("loads only the shared model" in caplog.text) == (not resume)
+
+
+def test_evaluate_says_how_to_test_a_personal_model():
+    run = train(keeping("head"), rounds=1)
+    for tested in (run, run.for_client("east")):
+        with pytest.raises(Exception, match="test a personal model, score the results"):
+            federated.evaluate(tested, CLIENTS)
+
+
+def test_the_name_of_an_inner_layer_leads_to_its_pattern():
+    model = nn.Sequential(network())
+    with pytest.raises(Exception, match=r"write '\*\.head'"):
+        train(keeping("head"), model)
+    run = train(keeping("*.head"), model, rounds=1)
+    assert not torch.equal(*(run.for_client(name).model[0].head.bias for name in ("east", "west")))

@@ -13,11 +13,13 @@ from roleml.experiments.short_form.description import Description, MethodDescrip
 from roleml.experiments.short_form.models import build_once, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
+from roleml.library.algorithms.registry import has_personal_models
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.options import PARTS
 from roleml.library.models.arrays import is_tensor, named
 from roleml.library.models.entries import Entries
 from roleml.library.models.files import load_params, model_file
+from roleml.library.prediction.client_weights import clients_file
 from roleml.library.rounds.metrics import plain_name
 from roleml.library.scoring.tally import SCORES
 from roleml.shared.errors import noted, option_error
@@ -64,6 +66,8 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
 
 def _test_first_batch(plan: Plan, model: Any, data: Data) -> Any:
     """Return a model's metrics on one batch for validation. An error says if that batch lacks the labels."""
+    if data.schema.conversations and data.schema.task == "text":
+        return _test_first_answers(model, data)
     try:
         return model.test(list(data.first_batch("validation")))
     except (LookupError, RuntimeError, TypeError, ValueError) as error:
@@ -71,6 +75,18 @@ def _test_first_batch(plan: Plan, model: Any, data: Data) -> Any:
         if advice is None:
             raise
         raise option_error("evaluate", f"fails: {error}. {advice}") from error
+
+
+def _test_first_answers(model: Any, data: Data) -> Any:
+    """Return a language model's metrics on the first batch for validation that has a token of an answer."""
+    for batch in data.batches("validation"):
+        measured = model.test([batch])
+        if measured:
+            return measured
+    raise ValueError(
+        "no row for validation has an answer within the length limit; raise 'max_tokens' in 'model_args'. "
+        "In a list of messages, an answer has the role 'assistant'"
+    )
 
 
 def _refuse_sparse_tensors(params: Any) -> None:
@@ -111,11 +127,25 @@ def try_model_on_cpu(plan: Plan, description: Description, data: Data | None) ->
 
 
 def model_warnings(plan: Plan, description: Description, model: Any, sample: Data | None) -> list[str]:
-    """Return the warnings of the framework about a result of `try_model`. `sample` has local data, if any."""
+    """Return the warnings about a result of `try_model`. `sample` has local data, if any."""
     if model is None or description.model is None or plan.options.model is None:
         return []
     choice = description.model.choice
-    return list(choice.framework.warnings(trial_of(plan), choice.arguments, model, sample))
+    warnings = list(choice.framework.warnings(trial_of(plan), choice.arguments, model, sample))
+    if _restarts_personal_models(plan, description.method):
+        warnings.append(
+            "'start_from' loads only the shared model, so the clients learn their personal models anew; to "
+            "continue these too, give the first run a 'checkpoint', and 'resume' it"
+        )
+    return warnings
+
+
+def _restarts_personal_models(plan: Plan, method: MethodDescription) -> bool:
+    """Return True if a run trains personal models, and begins without those of the run of `start_from`."""
+    if plan.options.start_from is None or plan.options.test_only or plan.decisions.seed is not None:
+        return False
+    folder = model_file(plan.located(plan.options.start_from)).parent
+    return clients_file(folder) is not None and has_personal_models(make_algorithm(method.algorithm))
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:

@@ -118,7 +118,10 @@ def _restored_model(plan: Plan, stored: StoredModel) -> ModelChoice:
         plan.refuse({"loss", "evaluate", "device"}, "on trees")
         return ModelChoice(_SAVED_TREES, {})
     if stored.description.get("partial"):
-        raise option_error("start_from", "has only a part of a model, since its clients have kept the rest")
+        raise ValueError(
+            "the run has only a part of a model, since its clients have kept the rest; to test a personal "
+            "model, score the results of run.for_client(NAME).predict, or of 'roleml predict --client NAME'"
+        )
     model = with_objects(plan.located(options.model))
     model_args = with_objects(options.model_args) or {}
     predictor_of(stored.folder, stored.description, model, model_args, transforms=None)

@@ -70,7 +70,11 @@ class FedBN(Algorithm):
             if self.local_covers_layers:
                 layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in names))
                 text += f": the trained layers are {some_of(layers, 12)}"
-                text += did_you_mean(str(unmatched[0]), layers, list_all_up_to=0)
+                nested = f"*.{unmatched[0]}"
+                if any(_covers(name, nested) for name in names):
+                    text += f"; for the inner layers with this name, write {nested!r}"
+                else:
+                    text += did_you_mean(str(unmatched[0]), layers, list_all_up_to=0)
                 if len(unmatched) == len(matches):
                     raise ValueError(text)
             else:

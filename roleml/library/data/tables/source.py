@@ -96,6 +96,9 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
             else:
                 who = f"{option!r} names"
             hint = did_you_mean(name, names) or f"; it has {some(names)}"
+            several = [each.strip() for each in name.split(",")]
+            if option in ("text", "target") and all(key_of(each) in spelling for each in several):
+                hint = f"; for several columns, write the list '[{', '.join(several)}]'"
             raise ValueError(f"{grids[0].name} has no column {name!r}, which {who}{hint}")
         return list(filter(None, matches.values()))
 

@@ -62,5 +62,5 @@ def unused_text_notes(grids: Sequence[Grid], used: Sequence[str]) -> list[str]:
                     known.add(key_of(name))
     if not unused:
         return []
-    advice = "else list the columns of a prompt in 'text', and name that of its answer as 'target'"
+    advice = "to use them, list a prompt's columns in 'text', and name its answer as 'target'"
     return [f"the texts in {', '.join(map(repr, unused))} are left out; {advice}"]
