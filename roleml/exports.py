@@ -118,8 +118,10 @@ EXPORTS: dict[str, dict[str, list[str]]] = {
         ".quorum": ["AnswerCount"],
         ".round": ["Round"],
         ".runner": ["RoundRunner"],
+        ".secure_sums": ["SecureSums"],
         "roleml.core.actor.meter": ["counting", "restore_caused_bytes"],
         "roleml.library.secure.messages": ["ForgeryError", "TooFewClientsError"],
+        "roleml.library.secure.role": ["Summand"],
     },
     "trainers": {
         ".epoch": ["EpochTrainer"],

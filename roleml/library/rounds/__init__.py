@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from roleml.library.rounds.quorum import AnswerCount
     from roleml.library.rounds.round import Round
     from roleml.library.rounds.runner import RoundRunner
+    from roleml.library.rounds.secure_sums import SecureSums
     from roleml.library.secure.messages import ForgeryError, TooFewClientsError
+    from roleml.library.secure.role import Summand
 
 __all__ = [
     "Aggregation",
@@ -36,6 +38,8 @@ __all__ = [
     "Participation",
     "Round",
     "RoundRunner",
+    "SecureSums",
+    "Summand",
     "TooFewClientsError",
     "answers_needed",
     "counting",
