@@ -100,6 +100,15 @@ class Parent(rml.Role, rml.Runnable):
             return pool.submit(work).result()
 
     @rml.Task(expand=True)
+    def lasting(self, caller, wraps=False):
+        """Use a pool whose worker outlives the task, even after Ctrl-C."""
+        self.pool = ProcessPoolExecutor(1, FORK)
+        future = self.pool.submit(work)
+        if wraps and future.exception():
+            raise RuntimeError("the preparation has failed") from future.exception()
+        return future.result()
+
+    @rml.Task(expand=True)
     def program(self, caller):
         subprocess.run([sys.executable, "-c", f"import {__name__}; {__name__}.work()"], check=True)
         return 7

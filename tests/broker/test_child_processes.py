@@ -99,6 +99,8 @@ def test_a_killed_actor_is_replaced_while_its_worker_lives(probe, broker_url, tm
         ("loader", {}, signal.SIGINT),
         ("executor", {"method": "fork"}, signal.SIGINT),
         ("executor", {"method": "forkserver"}, signal.SIGTERM),
+        ("lasting", {}, signal.SIGINT),
+        ("lasting", {"wraps": True}, signal.SIGINT),
         ("program", {}, signal.SIGTERM),
         ("tolerant", {}, signal.SIGTERM),
     ],
