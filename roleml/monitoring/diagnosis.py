@@ -12,6 +12,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_actors, connected_processes, leftovers
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from roleml.messaging.rabbitmq.topology import TASKS_EXPIRES_S
 from roleml.monitoring.problems import tasks_without_role, version_of, version_skew
 from roleml.monitoring.routing import routing_findings
@@ -126,6 +127,14 @@ def _policies(api: ManagementAPI, vhost: str) -> Iterator[Finding]:
                 f"the policy {name!r} drops messages of actors, such as tasks, whose calls then fail",
                 "remove message-ttl from it, and set overflow to reject-publish; or exclude queues that "
                 "begin with 'q.'",
+            )
+        most_bytes = definition.get("max-length-bytes", math.inf)
+        if not drops and (definition.get("max-length") == 0 or most_bytes < LARGEST_BYTES):
+            yield Finding(
+                "warning",
+                "limits",
+                f"the policy {name!r} makes even empty queues refuse messages, so calls fail or wait",
+                "raise its max-length or max-length-bytes, so that a queue can hold your largest payloads",
             )
         if definition.get("expires", math.inf) < TASKS_EXPIRES_S * 1000:
             yield Finding(

@@ -238,6 +238,14 @@ def test_a_full_queue_fails_its_calls_with_that_reason(operator, app, monkeypatc
     assert first.result(DEADLINE_S) == 4
 
 
+def test_a_payload_whose_chunks_no_queue_accepts_fails_and_blocks_no_later_call(operator, app, monkeypatch):
+    monkeypatch.setattr(publisher, "REFUSED_PAUSE_S", 0.01)
+    operator.set_policy(".*", {"max-length-bytes": 20_000, "overflow": "reject-publish"})
+    with pytest.raises(rml.HandlerError, match="the broker refuses"):
+        wait_until(lambda: not app.call_task(3, ballast=bytes(1_000_000)).result(DEADLINE_S))
+    assert app.call(4) == 16
+
+
 def test_a_forbidden_message_does_not_block_the_others(operator, app, monkeypatch, caplog):
     monkeypatch.setattr(publisher, "REFUSED_PAUSE_S", 0.01)
     operator.node.set_topic_permissions(

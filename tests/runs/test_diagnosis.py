@@ -75,6 +75,13 @@ def test_a_policy_that_drops_messages_of_actors_is_named(policy: dict[str, Any],
     assert ["the policy 'short' drops messages" in each for each in told] == [True] * drops
 
 
+@pytest.mark.parametrize("limit", [{"max-length": 0}, {"max-length-bytes": 100_000}])
+def test_a_limit_below_one_message_is_named(limit: dict[str, Any]) -> None:
+    policy = {"name": "tight", "pattern": "inbox", "definition": limit | {"overflow": "reject-publish"}}
+    (told,) = found("limits", policies=[policy])
+    assert "the policy 'tight' makes even empty queues refuse" in told
+
+
 @pytest.mark.parametrize(("priority", "warnings"), [(0, 0), (2, 1)])
 def test_only_the_policy_with_the_highest_priority_counts(priority: int, warnings: int) -> None:
     harmless = {"name": "harmless", "pattern": "", "definition": {}, "priority": 1}

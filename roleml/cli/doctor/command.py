@@ -136,6 +136,8 @@ def _examine(broker: BrokerURL, arguments: argparse.Namespace) -> Iterator[Findi
     yield from found
     if unasked is not None and all(each.subject != "management" for each in found):
         remedy = "use the broker user of an observer, and name it with --actor"
+        if "limits" in failed:
+            remedy = "raise the limit that is named above, and repeat this command"
         yield Finding("warning", "connection", f"cannot ask the actors for their reports: {unasked}", remedy)
 
 

@@ -378,7 +378,10 @@ class Calls:
         except (TypeError, ValueError) as e:
             raise CallerError(f"cannot explain {request.content!r}") from e
         self._find(name, channel, kind)
-        raise _not_now(f"{self.address(name)}.{channel} has just become available: call again")
+        raise _not_now(
+            f"{self.address(name)}.{channel} has just become available: call again. If this error repeats, "
+            "the broker refuses the role's queue, and 'roleml doctor' tells why"
+        )
 
     def _accept_task(self, request: Request) -> Job:
         if not self._mailbox.transport.keeps_tasks or request.source[0] == self._ctx.profile.name:

@@ -160,7 +160,7 @@ class Receiving(NamedTuple):
 
 
 class Lost(NamedTuple):
-    """The answer to `Resend` of a sender that no longer has the body."""
+    """The answer to `Resend` of a sender that no longer has the body, or whose chunks are refused."""
 
     transfer: str
 

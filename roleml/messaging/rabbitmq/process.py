@@ -337,7 +337,8 @@ class Process:
             case Speed(is_fast):
                 self.uploads.record_speed(source, is_fast=is_fast)
             case Lost(transfer):
-                self.chunks.fail(source, transfer, f"{source} no longer has the body")
+                text = f"{source} no longer has the body, or the broker refuses it: see 'roleml doctor'"
+                self.chunks.fail(source, transfer, text)
             case Arrived(request_id):
                 self.uploads.release(source, request_id)
 

@@ -189,10 +189,15 @@ class Uploads:
     def _send_again(self, kept: Kept, body: Body, receiver: str, served: Served) -> None:
         request = served.request
 
-        def end_attempt(_: object = None) -> None:
+        def end_attempt() -> None:
             with self._lock:
                 if kept.served.get(receiver) is served:
                     del kept.served[receiver]
+
+        def take_returned(chunk: Outgoing) -> None:
+            if chunk.refused and chunk.refusals:  # the publisher has given up, so no attempt would succeed
+                self._publisher.publish(note_to(receiver, kept.owner, Lost(request.transfer)))
+            end_attempt()
 
         def end_upload() -> None:
             served.is_uploading = False
@@ -207,7 +212,7 @@ class Uploads:
             chunk, content = following
             following = next(missing, None)
             headers = chunk._replace(kept=True, uses=uses).headers(kept.owner)
-            message = Outgoing(topology.CALL, key, headers, content, on_unroutable=end_attempt)
+            message = Outgoing(topology.CALL, key, headers, content, on_unroutable=take_returned)
             if following is None:
                 message.on_confirm = end_upload
             self._publisher.publish(message, stop=StopDeadline())
