@@ -28,7 +28,6 @@ from roleml.experiments.short_form.stack import suggested_stack
 from roleml.experiments.short_form.testing import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
-from roleml.library.algorithms.registry import has_personal_models, make_algorithm
 from roleml.library.architectures import make_architecture
 from roleml.library.architectures.serverless import Serverless
 from roleml.library.caveats import Caveat, CaveatKind
@@ -578,7 +577,7 @@ class Overview:
 
     def _has_personal_models(self) -> bool:
         with importing_from([self.plan.folder]):
-            return has_personal_models(make_algorithm(self._method.algorithm))
+            return self._method.has_personal_models()
 
     def _prediction_hint(
         self, folder: Path, shown_folder: str, in_python: bool, client: str | None = None

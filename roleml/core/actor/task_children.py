@@ -27,11 +27,11 @@ _ERRORS_OF_LOST_WORKERS = (KeyboardInterrupt, BrokenExecutor, EOFError, Connecti
 
 #: Returns a value that changes whenever this process has collected the exit code of a child.
 ended_children: Callable[[], object]
-if sys.platform == "win32":
+try:
+    import resource
+except ImportError:  # Windows lacks it
     ended_children = tuple
 else:
-    import resource
-
     ended_children = partial(resource.getrusage, resource.RUSAGE_CHILDREN)
 
 

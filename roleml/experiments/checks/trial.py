@@ -13,7 +13,6 @@ from roleml.experiments.short_form.description import Description, MethodDescrip
 from roleml.experiments.short_form.models import build_once, trial_of
 from roleml.experiments.short_form.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
-from roleml.library.algorithms.registry import has_personal_models
 from roleml.library.data.data import Data, not_warning
 from roleml.library.data.options import PARTS
 from roleml.library.models.arrays import is_tensor, named
@@ -145,7 +144,7 @@ def _restarts_personal_models(plan: Plan, method: MethodDescription) -> bool:
     if plan.options.start_from is None or plan.options.test_only or plan.decisions.seed is not None:
         return False
     folder = model_file(plan.located(plan.options.start_from)).parent
-    return clients_file(folder) is not None and has_personal_models(make_algorithm(method.algorithm))
+    return clients_file(folder) is not None and method.has_personal_models()
 
 
 def _require_metric(plan: Plan, method: MethodDescription, measured: Mapping[str, Any]) -> None:

@@ -73,6 +73,13 @@ class MethodDescription:
         """Return the fields that are not None, as options for the coordinator role."""
         return without_empty(vars(self))
 
+    def has_personal_models(self) -> bool:
+        """Return True if each client gets a model of its own. This may import the user's algorithm."""
+        from roleml.library.algorithms.registry import has_personal_models, make_algorithm  # needs NumPy
+
+        is_for_trees = self.algorithm in ("histograms", "bagging")
+        return not is_for_trees and has_personal_models(make_algorithm(self.algorithm))
+
 
 @dataclass(frozen=True)
 class Description:

@@ -301,10 +301,8 @@ def _predictor_for_hub(experiment: Experiment, *, is_generated: bool) -> dict[st
     """Return the value of `Study.predictor`. `is_generated` says that the roles come from a short form."""
     predictor: dict[str, Any] | None = plain(describe_model(experiment, read=is_generated))
     if predictor and is_generated:
-        from roleml.library.algorithms.registry import has_personal_models, make_algorithm  # needs NumPy
-
         with importing_from(experiment.sources):
-            if has_personal_models(make_algorithm(experiment.description.method.algorithm)):
+            if experiment.description.method.has_personal_models():
                 predictor[SITES_STORE_MODELS] = False
     return predictor
 
