@@ -131,6 +131,7 @@ def answer(monkeypatch: pytest.MonkeyPatch, survey: Any, overview: Overview | No
 
     monkeypatch.setattr("roleml.cli.status.command.surveying", giving(survey, "look"))
     monkeypatch.setattr("roleml.cli.status.command.connected", giving(overview, "overview"))
+    monkeypatch.setenv("ROLEML_BROKER", "amqp://alice:secret@127.0.0.1/study")  # it has no certificates
 
 
 @pytest.mark.parametrize(

@@ -205,8 +205,8 @@ def test_a_tensor_that_would_crash_the_process_is_a_decode_error(name: str, item
 
 def test_the_name_of_a_text_encoding_does_not_import_its_module() -> None:
     with pytest.raises(DecodeError):
-        codec.decode(forged([tag(67), b"x", "punycode"]))
-    assert "encodings.punycode" not in sys.modules
+        codec.decode(forged([tag(67), b"x", "palmos"]))  # no other test uses this encoding
+    assert "encodings.palmos" not in sys.modules
 
 
 @pytest.mark.parametrize("depth", [1_025, 2_000, 200_000])

@@ -51,7 +51,8 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_feddecorr_of_the_manual_minimises_the_sum_of_loss_and_term() -> None:
     names: dict[str, Any] = {}
-    exec(re.findall(r"```python\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)[1], names)
+    (code,) = re.findall(r"```python\n(# my_decorr.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)
+    exec(code, names)
     model = Net(seed=1)
     plain: Any = copy.deepcopy(model.module)
     local = LocalTraining(rml.RoleInstanceID("client", "trainer"), model, lambda _: model.train(batches()))

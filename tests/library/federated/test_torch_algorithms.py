@@ -336,7 +336,7 @@ def test_the_algorithm_in_the_manual_matches_its_paper(
     host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """FedDyn, algorithm 1 of Acar et al., ICLR 2021 (arXiv:2111.04263)."""
-    code, _ = re.findall(r"```python\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)
+    (code,) = re.findall(r"```python\n(# my_algorithms.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)
     (tmp_path / "my_algorithms.py").write_text(code, encoding="utf-8")
     monkeypatch.syspath_prepend(str(tmp_path))
     federation = Federation(host, "my_algorithms.FedDyn", algorithms=["my_algorithms.FedDyn"])
