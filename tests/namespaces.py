@@ -57,8 +57,11 @@ class Machine:
         return text
 
     def listening_sockets(self) -> list[tuple[str, int]]:
-        """Return the address and port of each TCP and UDP socket that listens on this machine."""
-        places = [line.split()[4].rpartition(":") for line in self.run("ss -Hltun").splitlines()]
+        """Return the address and port of each TCP socket that listens on this machine.
+
+        UDP is left out, since a starting RabbitMQ has such a socket for some seconds, on a random port.
+        """
+        places = [line.split()[3].rpartition(":") for line in self.run("ss -Hltn").splitlines()]
         return [(address, int(port)) for address, _, port in places]
 
 
