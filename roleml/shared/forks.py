@@ -1,4 +1,4 @@
-"""What a forked child resets. The user's code forks at any moment, as torch's loaders do on Linux.
+"""The reset of a forked child. The user's code forks at any moment, as torch's loaders do on Linux.
 
 A child has a copy of each object, and shares each open file, but it has only the thread that forked.
 
@@ -29,7 +29,7 @@ from functools import cache
 from types import FrameType
 from typing import Any, Protocol, TypeVar
 
-#: What to do instead of using an actor in a forked child.
+#: The advice for code that uses its parent's actor in a forked child.
 REMEDY = "do that in the parent, for example with num_workers=0, or build a new actor in the child"
 #: The number of different warnings that the children of one process remember together.
 _MOST_WARNINGS = 1024

@@ -31,7 +31,7 @@ from roleml.monitoring.problems import certificate_warnings
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
-#: Who must act, such as "on north", and what they must do.
+#: A place, such as "on north", and the action that is needed there.
 Step = tuple[str, str]
 
 

@@ -34,7 +34,7 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 REVIEW_S = 2.0
 #: The age of a request at its first inquiry. The pauses then double, up to the second value.
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 4.0, 60.0
-#: Where the broker returns no pings, an actor counts as absent after this silence. It gets the second time if
+#: An actor counts as absent after this silence, if the broker returns no pings. It gets the second time if
 #: it has answered before, or if its answer may be behind a payload.
 SILENCE_S, LONG_SILENCE_S = 20.0, 120.0
 #: The number of ids that fit into the headers of an inquiry.

@@ -67,7 +67,7 @@ class AnswerTokenizer:
         return ids[:-1] if ids[1:][-1:] == [self._tokenizer.eos_token_id] else ids
 
     def render(self, messages: Sequence[ChatMessage], *, as_prompt: bool = False) -> str:
-        """Apply the chat template. Raise ValueError if there is none, or if it refuses the messages."""
+        """Apply the chat template. Raise ValueError if it is missing, or if it refuses the messages."""
         if not self._tokenizer.chat_template:
             raise ValueError(
                 "the data are lists of messages, and the model's tokenizer has no chat template; choose a "
