@@ -44,13 +44,7 @@ VIRTUAL = {"clock": "virtual", "devices": "phone"}
 PRIVATE = {**VIRTUAL, "seeded_noise": True, "epsilon": 8}
 
 #: The runs that a version refuses, with a part of each message. Only these may fail with the current code.
-REFUSALS = {
-    "stream/late-class": "the data have 2 classes",
-    "stream/read-once": "a stream has no items for a further pass",
-    "stream/prefetch": "'prefetch' has no effect on a stream",
-    "stream/own-loader-in-fit": "the samples of a stream have no index",
-    "stream/noise-for-records": "a stream has its own order",
-}
+REFUSALS: dict[str, str] = {}
 
 
 def list_runs() -> dict[str, Options]:

@@ -37,7 +37,11 @@ print(json.dumps(shown))
 #: The samples that each release shows. 8cd27e4 also shows those of all releases before it.
 SHOWN_BY = {"8cd27e4": FOLDERS[:5]} | {release: [release[:7]] for release in RELEASES[5:]}
 #: a report of each of these releases, and a score that it must have
-KNOWN_SCORES = {"8cd27e4": ("33384f8/fedavg/run", "0.8194"), "2fab5f2": ("2fab5f2/runs/sites", "0.07055")}
+KNOWN_SCORES = {
+    "8cd27e4": ("33384f8/fedavg/run", "0.8194"),
+    "2fab5f2": ("2fab5f2/runs/sites", "0.07055"),
+    "bb80bcb1": ("bb80bcb/runs/lasso-complete", "0.9567"),
+}
 #: styles, scripts, and a line that 8cd27e4 does not have
 NOT_COMPARED = re.compile(r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>", re.DOTALL)
 #: the counts of secure sums that the reports of releases showed as scores

@@ -85,8 +85,16 @@ OPENED = [
     ("2fab5f2", "linear steps stateless ages push streams precision"),
     ("2fab5f2", "lightning keras predictors"),
     ("2fab5f2", "caveats sites listing"),
+    ("bb80bcb", "downloads groups nesterov solver lasso"),
+    ("bb80bcb", "fedper ditto stored jittered"),
+    ("bb80bcb", "predictors answers caveats listing"),
 ]
-OPENED_WITH_SECRETS = [("5c1518a", "keys hub"), ("a1609ed", "records hub"), ("8cd27e4", "records hub")]
+OPENED_WITH_SECRETS = [
+    ("5c1518a", "keys hub"),
+    ("a1609ed", "records hub"),
+    ("8cd27e4", "records hub"),
+    ("bb80bcb", "endpoint hub"),
+]
 
 
 @pytest.mark.slow

@@ -128,16 +128,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {
-    "scale_pixels",
-    "nesterov",
-    "local layers",
-    "answers and messages",
-    "stored streams",
-    "secret augmentation",
-    "batch sizes of tests",
-    "Lasso and Poisson models",
-}
+UNRELEASED: set[str] = set()
 
 
 @pytest.fixture(autouse=True)
@@ -180,7 +171,6 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
 
     unreleased = [f"later RoleML for .*{feature}" for feature in UNRELEASED]
     refusals = {answer: rf"{answer} \(version \d+\.\d+\.\d+\)" for answer in unreleased}
-    refusals[unknown_at_hub] = unknown_at_hub
     _, *lines = judge(package_of(LAST_RELEASE), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
         assert re.search(refusals.get(answer, "accepted"), line), options

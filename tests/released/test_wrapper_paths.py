@@ -14,14 +14,13 @@ from roleml.names import SHORT_NAMES, with_released_names
 from roleml.runs.json_values import plain
 from roleml.shared.importing import load_definition
 from roleml.shared.named import as_named
-from tests.released.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.extra
 
 
 @pytest.fixture(scope="module")
 def released_paths(package_of):
-    folder = package_of(LAST_RELEASE)
+    folder = package_of("2fab5f2")  # the wrappers have moved in 1.0.0
     code = "import json; from roleml.names import SHORT_NAMES; print(json.dumps(SHORT_NAMES))"
     environment = {**os.environ, "PYTHONPATH": folder}
     return json.loads(subprocess.check_output([sys.executable, "-c", code], cwd=folder, env=environment))
