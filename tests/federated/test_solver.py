@@ -83,6 +83,55 @@ def test_penalised_regressions_have_the_weights_and_zeros_of_all_rows(model: Any
     assert not kinds(run)
 
 
+def similar_clients(model: Any, rows: int, inputs: int) -> list[tuple[Any, Any]]:
+    """Return four clients whose inputs are correlated, so that small steps need many rounds."""
+    random = np.random.default_rng(0)
+    x = (random.normal(size=(4 * rows, inputs)) + 2 * random.normal(size=(4 * rows, 1))) / 5**0.5
+    x = x.astype(np.float32).astype(float)
+    signal = x[:, :3] @ [3, -2, 1]
+    if isinstance(model, PoissonRegressor):
+        y = random.poisson(np.exp(1 + signal / 4)).astype(float)
+    else:
+        y = 5 + signal + random.normal(size=len(x))
+    return list(zip(np.split(x, 4), np.split(y, 4), strict=True))
+
+
+@pytest.mark.parametrize("options", [{"rounds": 2}, {"rounds": 3}, {"rounds": 4, "deadline_s": 600}], ids=str)
+@pytest.mark.parametrize(
+    ("model", "rows", "inputs"),
+    [
+        (Lasso(0.5), 200, 8),
+        (Lasso(0.2), 40, 50),
+        (ElasticNet(0.3, positive=True), 200, 8),
+        (PoissonRegressor(alpha=0.01), 200, 8),
+    ],
+    ids=str,
+)
+def test_a_short_run_on_similar_clients_is_as_good_as_the_mean_of_their_fits(
+    model: Any, rows: int, inputs: int, options: Any
+) -> None:
+    clients = similar_clients(model, rows, inputs)
+    right = clone(model).fit(*map(np.concatenate, zip(*clients, strict=True))).coef_
+    mean = np.mean([clone(model).fit(x, y).coef_ for x, y in clients], axis=0)
+    found = train(model, clients, test=0, validation=0, **options).model.coef_
+    assert np.linalg.norm(found - right) < np.linalg.norm(mean - right) + 0.02 * np.linalg.norm(right)
+
+
+def test_further_rounds_do_not_spoil_a_fitted_lasso() -> None:
+    clients = similar_clients(Lasso(), 200, 8)
+    fitted = Lasso(0.5).fit(*map(np.concatenate, zip(*clients, strict=True)))
+    run = train(fitted, clients, test=0, validation=0, rounds=2)
+    np.testing.assert_allclose(run.model.coef_, fitted.coef_, atol=0.05)
+
+
+def test_a_client_without_events_does_not_ruin_a_poisson_regression() -> None:
+    clients = similar_clients(PoissonRegressor(), 50, 3)
+    clients[0] = clients[0][0], np.zeros(50)
+    right = PoissonRegressor().fit(*map(np.concatenate, zip(*clients, strict=True)))
+    run = train(PoissonRegressor(), clients, test=0, validation=0)
+    assert run.model.intercept_ == pytest.approx(right.intercept_, abs=1e-3)
+
+
 def test_an_approximate_lasso_keeps_its_rounds_and_the_effect_between_sites() -> None:
     run = train(Lasso(0.05, positive=True), TREATED, deadline_s=600, validation=0)
     assert (run.result["round"], kinds(run)) == (9, ["fit-approximate"])

@@ -8,7 +8,8 @@ The fit on all rows minimises the sum of their losses plus one penalty. Each cli
 that penalty, so it need not know how many rows the others have. `Lasso`, `ElasticNet` and `PoissonRegressor`
 penalise the mean loss, so each client takes their whole penalty. In a solver, the server applies its L1 part
 instead, which gives exact zeros: Boyd et al., "Distributed Optimization and Statistical Learning via the
-Alternating Direction Method of Multipliers", 2011, section 7.1.1.
+Alternating Direction Method of Multipliers", 2011, section 7.1.1. A client's first answer already has that
+penalty, so its corrections begin with the penalty's gradient. From zero, the server would apply it twice.
 """
 
 from __future__ import annotations
@@ -117,27 +118,50 @@ class Consensus:
         if self.has_answered:
             return
         is_untrained = not estimator.coef_.any() and not np.any(estimator.intercept_)
-        if is_untrained and self._can_fit_alone(estimator, x, y):
-            estimator.fit(x, y)  # for similar clients, the mean of such fits is nearly the result
-        else:
+        centre = None
+        if not (is_untrained and self._can_fit_alone(estimator, x, y)):
+            centre = self.standardised_weights(estimator)
             self._step(estimator, x, y)
+        elif self._is_poisson:
+            _fit_counts_alone(estimator, x, y)
+        else:
+            estimator.fit(x, y)  # for similar clients, the mean of such fits is nearly the result
+        if self._server_shrinks and not self._turns and not self._is_poisson:
+            self._last_answer = self._answer_without_l1(estimator, x, y, centre)
         self._turns += 1
         self.has_answered = True
 
+    def _answer_without_l1(self, estimator: Any, x: Array, y: Array, centre: Array | None) -> Array:
+        """Return the answer from which the server's `shrink` would make the estimator's weights.
+
+        These were fitted with the L1 penalty, and with a pull towards `centre`, or with none.
+        """
+        _, deviation = self._input_scale(estimator)
+        weights = self.standardised_weights(estimator)
+        design = self._design(estimator, x)
+        gradient = design.T @ (design @ weights - y.reshape(len(y), -1)) / len(y)
+        gradient[:-1] += _penalties(estimator)[1] * weights[:-1] / deviation[:, None] ** 2
+        return np.asarray((weights if centre is None else centre) - gradient / self._pull)
+
+    def _design(self, estimator: Any, x: Array) -> Array:
+        """Return the standardised inputs, with a last column for the intercept."""
+        mean, deviation = self._input_scale(estimator)
+        return np.column_stack([(x - mean) / deviation, np.full(len(x), float(estimator.fit_intercept))])
+
     def _can_fit_alone(self, estimator: Any, x: Array, y: Array) -> bool:
-        """Tell whether a client has all classes, or for a regression enough rows."""
+        """Tell whether a client's own fit is a useful answer: it may lack classes, or have too few rows."""
         if self._is_logistic:
             return len(np.unique(y)) == len(estimator.classes_)
-        if self._is_poisson:  # scikit-learn's solver overflows for large inputs
-            return False
-        return bool(len(x) >= _ROWS_FOR_EACH_INPUT * (x.shape[1] + 1))
+        if self._penalises_mean and not self._turns:
+            return True
+        return not self._is_poisson and bool(len(x) >= _ROWS_FOR_EACH_INPUT * (x.shape[1] + 1))
 
     def _step(self, estimator: Any, x: Array, y: Array) -> None:
         """Fit the rows with a pull towards the estimator's weights, and give it the corrected result."""
         # 1. Standardise the inputs, so that one pull suits all of them.
         l1, l2 = _penalties(estimator)
-        mean, deviation = self._input_scale(estimator)
-        design = np.column_stack([(x - mean) / deviation, np.full(len(x), float(estimator.fit_intercept))])
+        _, deviation = self._input_scale(estimator)
+        design = self._design(estimator, x)
         common = self.standardised_weights(estimator)
 
         # 2. The weighted mean of the clients' corrections is zero.
@@ -248,6 +272,27 @@ class Consensus:
         self._turns = state_dict["turns"]
         self._last_answer = state_dict["last_answer"]
         self.has_answered = state_dict["has_answered"]
+
+
+def _fit_counts_alone(estimator: Any, x: Array, y: Array) -> None:
+    """Fit a `PoissonRegressor` to one client's rows. Its own `fit` overflows for large inputs.
+
+    A pull with the weight of one event keeps the result finite if the client has hardly any.
+    """
+    has_intercept = estimator.fit_intercept
+    mean = x.mean(axis=0) * has_intercept
+    mean_count = max(float(y.mean()), 1 / len(y))
+    variance = ((x - mean) ** 2).mean(axis=0) + estimator.alpha / mean_count
+    deviation = np.where(variance > (1e-9 * mean) ** 2, np.sqrt(variance), 1.0)
+    design = np.column_stack([(x - mean) / deviation, np.full(len(x), float(has_intercept))])
+    centre = np.zeros((design.shape[1], 1))
+    centre[-1] = math.log(mean_count)
+    l2 = estimator.alpha * np.append(1 / deviation**2, 0)[:, None]
+    problem = LocalProblem(design, centre, 1 / len(y), np.zeros(1), l2, positive=False, is_precise=True)
+    weights = problem.fit_counts(y.reshape(-1, 1), centre).ravel()
+    estimator.coef_ = weights[:-1] / deviation
+    if has_intercept:
+        estimator.intercept_ = weights[-1] - estimator.coef_ @ mean
 
 
 def _penalties(estimator: Any) -> tuple[float, float | Array]:
