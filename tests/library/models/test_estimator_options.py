@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from sklearn.linear_model import LogisticRegression
+from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
@@ -57,6 +57,31 @@ def test_a_sent_pipeline_has_its_weights_and_only_its_changed_options(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("by_name", [False, True])
+@pytest.mark.parametrize(
+    ("cls", "options", "y"),
+    [
+        (LogisticRegression, {"C": 0.001, "class_weight": {0: 1, 1: 3}, "random_state": 5}, Y),
+        (LogisticRegression, {"solver": "newton-cg", "class_weight": {"ill": 3}}, np.array(["ill", "1"])[Y]),
+        (Ridge, {"alpha": 300.0, "solver": "svd"}, X[:, 0]),
+    ],
+)
+def test_a_loaded_estimator_has_its_options(cls: Any, options: Any, y: Any, by_name: bool) -> None:
+    model = {"model": cls, "model_args": options} if by_name else {"model": cls(**options)}
+    run = federated.train(data=(X, y), clients=2, rounds=1, quiet=True, **model)
+    loaded = federated.load(run.folder).model.get_params()
+    assert {name: loaded[name] for name in options} == options
+
+
+@pytest.mark.slow
+def test_an_object_among_the_options_is_not_needed_for_loading() -> None:
+    given = LogisticRegression(C=0.5, random_state=np.random.RandomState(0))
+    run = federated.train(given, (X, Y), clients=2, rounds=1, quiet=True)
+    assert federated.load(run.folder).model.C == 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::FutureWarning")
 def test_a_run_loads_with_the_stored_options_of_any_version(tmp_path: Any) -> None:
     run = federated.train(
         LogisticRegression(max_iter=77), (X, Y), clients=2, rounds=1, quiet=True, output=tmp_path / "run"
@@ -68,6 +93,7 @@ def test_a_run_loads_with_the_stored_options_of_any_version(tmp_path: Any) -> No
     for options in (
         {"C": 1.0, "penalty": "l2", "multi_class": "deprecated", "n_jobs": 2},
         {"C": 1.0, "penalty": "deprecated", "solver": "lbfgs"},
+        {"firth": True, "solver": "of a later version"},
         {"alpha": 1.0, "C": "deprecated", "dual": "deprecated", "solver": "auto"},
     ):
         stored["model"]["arguments"]["arguments"] = options

@@ -18,13 +18,14 @@ from roleml.library.frameworks.scikit_learn.options import (
     FOR_ALL_ROUNDS,
     NOT_FOR_WHOLE_FITS,
     UNTIL_CONVERGED,
-    changed_options,
     has_sklearn_options,
-    options_for_predicting,
+    known_options,
+    options_to_store,
 )
-from roleml.library.frameworks.stored_code import MissingCodeError
+from roleml.library.frameworks.stored_code import MissingCodeError, without_objects
 from roleml.library.frameworks.target_scaling import scale_argument
 from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.models.arrays import as_labels
 from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
@@ -107,8 +108,7 @@ class ScikitLearn(Framework):
             saved["arguments"].pop("scale", None)
         class_name = as_named(type(given))
         if _ESTIMATOR.fullmatch(class_name):
-            options = as_plain(changed_options(given) | {"class_weight": None, "random_state": None})
-            options = {name: each for name, each in options.items() if each is not None}
+            options = without_objects(as_plain(options_to_store(given)))
             saved["arguments"] |= {self.model_key: class_name, "arguments": options}
         return {**saved, "unfitted": not _is_fitted(given)}
 
@@ -124,7 +124,8 @@ class ScikitLearn(Framework):
             if self.is_model(as_definition(model)):  # it may be fitted by now
                 model = sys.modules["sklearn.base"].clone(as_definition(model))
         if has_sklearn_options(as_definition(model)):
-            options = options_for_predicting(saved["arguments"].get("arguments") or {})
+            labels = as_labels(saved["arguments"].get("classes") or ()).tolist()
+            options = known_options(as_definition(model), saved["arguments"].get("arguments") or {}, labels)
             saved = {"arguments": {**saved["arguments"], "arguments": options}}
         return super().restore(saved, model, model_args)
 

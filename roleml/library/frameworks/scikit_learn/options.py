@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import json
 import math
-from collections.abc import Mapping
+import warnings
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 #: The values of `corrects` in `Consensus` that make the rounds a solver. Earlier sites read them as True.
@@ -37,13 +39,63 @@ def changed_options(estimator: Any) -> dict[str, Any]:
     return {name: value for name, value in options.items() if not _is_same(value, parameters[name].default)}
 
 
-def options_for_predicting(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the stored options of a linear model or perceptron, except those that only affect fitting."""
-    return {
-        name: value
-        for name, value in options.items()
-        if name in _FOR_PREDICTING and value not in (_UNSET, "auto")
-    }
+def options_to_store(estimator: Any) -> dict[str, Any]:
+    """Return the `changed_options` of an estimator, with the keys of its `class_weight` as strings."""
+    options = changed_options(estimator)
+    if isinstance(options.get("class_weight"), Mapping):
+        options["class_weight"] = {str(label): weight for label, weight in options["class_weight"].items()}
+    return options
+
+
+def known_options(cls: Any, stored: Mapping[str, Any], labels: Sequence[Any]) -> dict[str, Any]:
+    """Return those stored options of any version that the installed scikit-learn knows, in its terms.
+
+    An option on which predictions depend always stays, so that an unknown one is an error. `labels` are the
+    classes of a classifier.
+    """
+    defaults = _defaults_of(cls)
+    options = {name: value for name, value in stored.items() if value != _UNSET}
+    if _is_logistic(cls):
+        _translate_penalty(options, defaults)
+    known = {}
+    for name, value in options.items():
+        is_needed = name in _FOR_PREDICTING and value != "auto"
+        if is_needed or (name in defaults and _accepts(cls, name, value)):
+            known[name] = value
+    if isinstance(known.get("class_weight"), Mapping):
+        known["class_weight"] = {
+            _label_of_key(key, labels): weight for key, weight in known["class_weight"].items()
+        }
+    return known
+
+
+def _accepts(cls: Any, name: str, value: Any) -> bool:
+    """Return False for a string that this option rejects, such as the name of an unsaved object."""
+    if not isinstance(value, str):
+        return True
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            cls(**{name: value}).fit(None, None)  # `fit` checks the options before the data
+    except (TypeError, ValueError) as error:
+        return not (isinstance(error, TypeError) and isinstance(error, ValueError))  # both, for an option
+    return True
+
+
+def _label_of_key(key: Any, labels: Sequence[Any]) -> Any:
+    """Return the class that JSON has turned into the key of a mapping."""
+    text = str(key)
+    for label in labels:
+        if text == str(label):
+            return label
+    try:
+        return json.loads(text.lower())
+    except ValueError:
+        return key
+
+
+def _defaults_of(cls: Any) -> dict[str, Any]:
+    return {name: each.default for name, each in inspect.signature(cls).parameters.items()}
 
 
 def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:
@@ -53,7 +105,7 @@ def build_estimator(cls: Any, options: Mapping[str, Any]) -> Any:
     """
     import sklearn
 
-    defaults = {name: each.default for name, each in inspect.signature(cls).parameters.items()}
+    defaults = _defaults_of(cls)
     options = dict(options)
     if _is_logistic(cls):
         _translate_penalty(options, defaults)
