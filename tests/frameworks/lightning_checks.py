@@ -216,6 +216,22 @@ def test_accumulation_is_refused_with_manual_optimisation() -> None:
         train_in_order(mine.TwoOptimizers, accumulate=2)
 
 
+class ReadsRound(mine.Classifier):
+    def configure_optimizers(self) -> Any:
+        return torch.optim.SGD(self.parameters(), lr=0.5 / (1 + federated.client().round))
+
+
+class ReadsRoundAndValidates(ReadsRound):
+    def validation_step(self, batch: Any, _: int) -> None:
+        self.log("val_loss", torch.nn.functional.cross_entropy(self(batch[0]), batch[1]))
+
+
+@pytest.mark.parametrize("cls", [ReadsRound, ReadsRoundAndValidates])
+def test_clients_test_a_module_whose_optimiser_reads_the_round(cls: Any) -> None:
+    run = federated.train(cls, points(120, 0), clients=2, rounds=2, quiet=True)
+    assert run.result["clients.test_accuracy"] == pytest.approx(run.result["test_accuracy"])
+
+
 def test_a_rate_replaces_the_schedulers() -> None:
     without_scheduler = train_in_order(mine.Classifier, optimizer="adam", lr=0.01)
     assert_same(train_in_order(mine.Classifier, lr=0.01).model, without_scheduler.model, 0)

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from roleml.core.role.base import Role
@@ -89,6 +89,17 @@ def as_client(role: Role, data: Any, round_number: int | None = None) -> Iterato
     if isinstance(data, Batches) and data.dataset.client is not None:
         owner = Client(data.dataset.client, len(data.dataset.data.clients))
     token = _turn.set(_Turn(owner, role.ctx.seed if role.ctx.seeded else 0, round_number))
+    try:
+        yield
+    finally:
+        _turn.reset(token)
+
+
+@contextmanager
+def first_round_if_unknown() -> Iterator[None]:
+    """Let `client().round` be 0 in a client's test, as in the server's, while it runs code for training."""
+    turn = _turn.get()
+    token = _turn.set(turn if turn is None or turn.round is not None else replace(turn, round=0))
     try:
         yield
     finally:

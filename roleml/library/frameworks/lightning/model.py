@@ -63,6 +63,7 @@ from roleml.library.models.torch.wrapped import (
     build_or_copy_module,
     make_optimizer,
 )
+from roleml.library.trainers.current_client import first_round_if_unknown
 from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.models")
@@ -378,7 +379,7 @@ class LightningModel(ModuleModel):
         hooks: dict[str, Any] = {"validation_step": None, **without_end}
         if self._replacements:
             hooks["configure_optimizers"] = partial(make_optimizer, network, "sgd", None, None)
-        with replaced_hooks(network, hooks), ExitStack() as undo:
+        with first_round_if_unknown(), replaced_hooks(network, hooks), ExitStack() as undo:
             for callback in callbacks:
                 undo.enter_context(replaced_hooks(callback, without_end))
             trainer.fit(network, _TrainerBatches(data))
@@ -402,7 +403,7 @@ class LightningModel(ModuleModel):
         if network.automatic_optimization:
             hooks["optimizer_step"] = lambda epoch, index, optimizer, closure: closure()
         with rng_state.seeded("test"), self._trainer(network, hooks, callbacks) as trainer:
-            with self._converted_outputs(network, scale):
+            with first_round_if_unknown(), self._converted_outputs(network, scale):
                 trainer.fit(network, _TrainerBatches(data, on_batch=on_batch))
             self._compare_rates(trainer.optimizers)
             return metrics.result(trainer)
