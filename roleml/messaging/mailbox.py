@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any
 
 from roleml.messaging.account import Account, received_bytes, sent_bytes
+from roleml.messaging.budget import COUNTED_FROM_BYTES, DecodeEachTime, SpilledBody, within_budget
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.disabled import ForkedTransport
@@ -212,8 +213,9 @@ class Mailbox:
                 return pending
         self._requests.add([pending])
         pending.accept()
+        serve = partial(self._serve_locally, pending, request, job)
         self.executor.submit(
-            (source, target), partial(self._serve_locally, pending, request, job), computes=True
+            (source, target), partial(self.server.run_in_turn, request, serve), computes=True
         )
         return pending
 
@@ -388,7 +390,7 @@ class Mailbox:
                 self._finish(pending, partial(pending.fail, e, by_target=self._is_by_target(e)))
                 return
             pending.accept()
-            self._serve_locally(pending, request, work, started)
+            self.server.run_in_turn(request, partial(self._serve_locally, pending, request, work), started)
 
         self.executor.submit((request.source, request.target), job, computes=request.kind is Kind.TASK)
 
@@ -499,7 +501,10 @@ class Mailbox:
         elif kind is Kind.EVENT:
             if envelope.note is not None or self.account.is_active:
                 self.account.receive_event(envelope, body)
-            self._on_event(envelope, self._codec.opener(envelope, body))
+            if body.nbytes >= COUNTED_FROM_BYTES:
+                body = within_budget(body)
+            decode = self._codec.opener(envelope, body)
+            self._on_event(envelope, DecodeEachTime(decode) if isinstance(body, SpilledBody) else decode)
         elif kind is Kind.CANCEL:
             self.server.cancel(envelope)
             self._pool.submit(self._cancel_called)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
 from roleml.messaging.account import Account, Cause, Serving, sent_bytes
+from roleml.messaging.budget import COUNTED_FROM_BYTES, within_budget
 from roleml.messaging.cancellation import Cancellation, Tasks
 from roleml.messaging.codec import Body
+from roleml.messaging.concurrency import ConcurrencyLimit
 from roleml.messaging.envelope import (
     Address,
     Answer,
@@ -69,6 +71,9 @@ Describe = Callable[[BaseException], Failure]
 #: Runs the work of an accepted request, and returns its value.
 Pace = Callable[[Request, Callable[[], Any]], Any]
 
+#: The body of a request until it is decoded, or the reason why the request is refused without that.
+_Held = list[Body | Exception]
+
 
 def _describe_plainly(error: BaseException) -> Failure:
     return Failure(FailureKind.FAILED, str(error), type(error).__name__, "")
@@ -78,6 +83,7 @@ class Server:
     """The handlers of one actor, and the requests of other actors that are not answered yet.
 
     Requests of one source endpoint to one target endpoint start in the order they arrived. They may overlap.
+    A task that waits for the `ConcurrencyLimit` of its channel counts as started and accepted.
     """
 
     def __init__(
@@ -95,16 +101,35 @@ class Server:
         self._executor = executor
         # set by the actor before start
         self.accept: dict[Kind, Accept] = {}
+        #: raises what `accept` would for a task, without needing its content
+        self.check_task: Callable[[Envelope], None] = lambda _: None
         self.describe: Describe = _describe_plainly
         self.pace: Pace | None = None
         self.tracing: Tracing | None = None
         #: by endpoint, then by kind and channel: the process mark of its answers
         self.process_marks: dict[str, dict[tuple[Kind, str], int]] = {}
+        #: by endpoint and channel
+        self._limits: dict[tuple[str, str], ConcurrencyLimit] = {}
         self._tasks = Tasks()
         self._lock = threading.Lock()
         self._unanswered = 0
         self._finished: threading.Event | None = None  # while `finish` waits
         self._silent = False
+
+    def limit_tasks(self, endpoint: str, concurrency: Mapping[str, int]) -> None:
+        """Set how many tasks of an endpoint may run concurrently, by channel. Others have no limit."""
+        for key in [key for key in list(self._limits) if key[0] == endpoint]:
+            del self._limits[key]
+        for channel, most in concurrency.items():
+            self._limits[endpoint, channel] = ConcurrencyLimit(most, self._executor)
+
+    def run_in_turn(self, request: Request, job: Job, started: Started) -> None:
+        """Call the job that serves a request of this actor itself: here, or later if it has to wait."""
+        limit, task = self._limits.get((request.target[1], request.channel)), request.cancellation
+        if limit is None or task is None:
+            job(started)
+        elif not limit.try_run(task, job, started):
+            limit.enqueue(task, job)
 
     def run(self, request: Request, job: Job, started: Started) -> Any:
         """Run the job of an accepted request, and return its value."""
@@ -128,13 +153,20 @@ class Server:
         if envelope.kind is Kind.TASK:
             cancellation = _cancellation(envelope)
             self._tasks.add((envelope.source[0], envelope.id), cancellation)
+            if body.nbytes >= COUNTED_FROM_BYTES:
+                body = within_budget(body)
         with self._lock:
             self._unanswered += 1
         serving = None
         if envelope.note is not None or self._account.meter is not None:
             serving = self._account.receive_request(envelope, body)
         serve = self._serve if serving is None else self._serve_in_scope
-        job = partial(serve, envelope, cancellation, [body], serving)
+        held: _Held = [body]
+        job = partial(serve, envelope, cancellation, held, serving)
+        if self._limits and cancellation is not None:
+            limit = self._limits.get((envelope.target[1], envelope.channel))
+            if limit is not None:
+                job = partial(self._serve_in_turn, limit, envelope, cancellation, held, job)
         self._executor.submit((envelope.source, envelope.target), job, computes=envelope.kind is Kind.TASK)
 
     def cancel(self, envelope: Envelope) -> None:
@@ -150,6 +182,9 @@ class Server:
         renew_locks(self, self._tasks)
         self._transport = transport
         self._unanswered = 0
+        self._limits = {
+            key: ConcurrencyLimit(each.most, self._executor) for key, each in self._limits.items()
+        }
 
     def fall_silent(self) -> None:
         """Send no more answers. Handlers that still run may fail only because this actor stops."""
@@ -181,11 +216,43 @@ class Server:
         self._transport.stop_deadline.wait(finished, gives_up, overtime_s)
         return self._unanswered if not finished.is_set() else 0
 
+    def _serve_in_turn(
+        self,
+        limit: ConcurrencyLimit,
+        envelope: Envelope,
+        cancellation: Cancellation,
+        held: _Held,
+        serve: Job,
+        started: Started,
+    ) -> None:
+        """Serve a task of a channel with a limit. One that would be refused does not wait for that."""
+
+        def is_admitted() -> bool:
+            try:
+                self.check_task(envelope)
+            except Exception as e:  # noqa: BLE001  # `serve` answers with it
+                held[:] = [e]
+                return False
+            return True
+
+        def serve_after_wait(started: Started) -> None:
+            if not cancellation.cancelled:
+                is_admitted()  # a stopping actor must not read all waiting bodies
+            serve(started)
+
+        if limit.try_run(cancellation, serve, started):
+            return
+        if is_admitted():
+            self._report_accepted(envelope)
+            limit.enqueue(cancellation, serve_after_wait)
+        else:
+            serve(started)
+
     def _serve_in_scope(
         self,
         envelope: Envelope,
         cancellation: Cancellation | None,
-        held: list[Body],
+        held: _Held,
         serving: Serving | None,
         started: Started,
     ) -> None:
@@ -209,7 +276,7 @@ class Server:
         self,
         envelope: Envelope,
         cancellation: Cancellation | None,
-        held: list[Body],
+        held: _Held,
         serving: Serving | None,
         started: Started,
     ) -> None:
@@ -242,11 +309,14 @@ class Server:
                 finished.set()
 
     def _handle(
-        self, envelope: Envelope, cancellation: Cancellation | None, held: list[Body], started: Started
+        self, envelope: Envelope, cancellation: Cancellation | None, held: _Held, started: Started
     ) -> Any:
         kind, request_id, source, target, channel, *_ = envelope
-        # This drops the last reference to the body, so only the decoded content is in memory.
-        content = self._codec.opener(envelope, held.pop())()
+        body = held.pop()
+        if isinstance(body, Exception):
+            raise body
+        content = self._codec.opener(envelope, body)()
+        del body  # this is the last reference, so only the decoded content is in memory
         request = Request(
             kind, source, target, channel, content, envelope.trace, request_id, envelope.key, cancellation
         )

@@ -244,6 +244,9 @@ class Transport(ABC):
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send the same body to the target of each envelope."""
 
+    def complete_upload(self, task_id: str) -> None:  # noqa: B027  # optional
+        """Let the body of a task reach the broker even if the task is cancelled, which otherwise stops it."""
+
     def offer(self, endpoint: str, channel: str) -> None:  # noqa: B027  # optional
         """Make the event channel of a bound endpoint known, so that others may subscribe to it.
 

@@ -2,11 +2,13 @@
 
 The files are read through memory maps, so the kernel loads their pages on demand, and may drop them again.
 They are written with plain system calls, since a write to a map ends the process if the disk is full.
+Values that only wait are records in one shared file, so that any number of them needs one descriptor.
 Whoever cannot use a file falls back to memory.
 """
 
 from __future__ import annotations
 
+import bisect
 import errno
 import logging
 import math
@@ -16,12 +18,15 @@ import shutil
 import tempfile
 import threading
 import weakref
-from collections.abc import Iterable, Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import IO, NamedTuple
 
 from roleml.shared.allocator import LARGE_BYTES, return_freed_memory
+from roleml.shared.forks import call_in_forks
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -34,6 +39,7 @@ DEFAULT_FROM_MB = 8.0
 ALIGNMENT = 64
 #: A file and its maps need up to three descriptors. Most descriptors must stay free for other uses.
 _DESCRIPTORS_PER_FILE = 8
+_BLOCK_BYTES = 1 << 20
 _LIMIT_REACHED = "their files have reached ROLEML_SPOOL_LIMIT_MB"
 
 #: the size of each open file. It has no lock, since the garbage collector may remove an entry at any time.
@@ -70,6 +76,20 @@ def spool(parts: Iterable[bytes | memoryview], aligned_at: int = 0) -> SpoolFile
         warn_of_fallback(error)
         return None
     return file
+
+
+def spool_record(parts: Iterable[bytes | memoryview]) -> SpoolRecord | None:
+    """Write flat bytes to a new record of the shared file. Return None if that fails."""
+    if not spool_settings().limit_bytes:
+        return None
+    try:
+        record = SpoolRecord()
+        for part in parts:
+            record.append(part)
+    except OSError as error:
+        warn_of_fallback(error)
+        return None
+    return record
 
 
 def moved_to_disk(content: bytes | memoryview) -> bytes | memoryview:
@@ -120,12 +140,7 @@ class SpoolFile:
     def append(self, data: bytes | memoryview) -> None:
         """Add flat bytes. Raises OSError if they do not fit; the earlier content can then still be read."""
         rest = memoryview(data)
-        _sizes[self._file] = self.nbytes + len(data)
-        total = sum(_sizes.copy().values())
-        if total > spool_settings().limit_bytes:
-            raise OSError(errno.ENOSPC, _LIMIT_REACHED)
-        if total > shutil.disk_usage(self._folder).free - len(data):  # checkpoints need space, too
-            raise OSError(errno.ENOSPC, "their files would take more than half of the free space")
+        _grow(self._file, self._folder, self.nbytes, len(data))
         if self.nbytes < LARGE_BYTES <= self.nbytes + len(data):
             return_freed_memory()  # else each thread keeps the memory of the models that it has freed
         while rest:
@@ -149,7 +164,7 @@ class SpoolFile:
         with self._reading:
             self._file.seek(self._start)
             while len(content) < self.nbytes:
-                block = self._file.read(min(self.nbytes - len(content), 1 << 20))
+                block = self._file.read(min(self.nbytes - len(content), _BLOCK_BYTES))
                 if not block:
                     raise OSError(errno.EIO, "a temporary file has lost its end")
                 content += block
@@ -167,6 +182,170 @@ def file_behind(view: memoryview) -> SpoolFile | None:
     if isinstance(view.obj, _Map) and view.readonly:
         return view.obj.file
     return None
+
+
+class _Extent(NamedTuple):
+    """A range of bytes in the shared file."""
+
+    start: int
+    end: int
+
+
+class _SharedFile:
+    """The file of all records. It reuses the space of freed ones, and is closed after the last one."""
+
+    def __init__(self) -> None:
+        self._folder, self._file = _create_file()
+        _sizes[self._file] = 0
+        weakref.finalize(self, _close, self._file).atexit = False
+        self._process = os.getpid()
+        self._lock = threading.Lock()
+        self._size = 0
+        #: the unused extents, in order
+        self._gaps: list[_Extent] = []
+        #: extents that are not among the gaps yet, since the lock was taken when they were freed
+        self._freed = deque[_Extent]()
+
+    def write(self, data: memoryview) -> _Extent:
+        """Write the beginning of the data to the first free space, and return its place. Raises OSError."""
+        with self._locked():
+            if self._gaps:
+                start, end = self._gaps[0]
+            else:
+                start, end = self._size, self._size + len(data)
+            try:
+                if not self._gaps:
+                    _grow(self._file, self._folder, self._size, len(data))
+                self._file.seek(start)
+                written = _Extent(start, start + self._file.write(data[: end - start]))
+                self._gaps[:1] = [_Extent(written.end, end)] if self._gaps and written.end < end else []
+                self._size = max(self._size, written.end)
+            finally:
+                _sizes[self._file] = self._size
+        return written
+
+    def read(self, start: int, nbytes: int) -> bytes:
+        """Return at least one byte from this position, and at most `nbytes`. Raises OSError."""
+        with self._locked():
+            self._file.seek(start)
+            block = self._file.read(nbytes)
+        if not block:
+            raise OSError(errno.EIO, "a temporary file has lost its end")
+        return block
+
+    def free(self, extents: Iterable[_Extent]) -> None:
+        """Give space back. This never blocks, since the garbage collector may call it at any time."""
+        if os.getpid() == self._process:  # otherwise, the parent still uses it
+            self._freed.extend(extents)
+            self._reclaim()
+
+    @contextmanager
+    def _locked(self) -> Iterator[None]:
+        if os.getpid() != self._process:
+            raise OSError(errno.EBADF, "the file belongs to the parent of this process")
+        try:
+            with self._lock:
+                yield
+        finally:
+            self._reclaim()
+
+    def _reclaim(self) -> None:
+        """Turn the freed extents into gaps, and shorten the file. If the lock is taken, its holder does."""
+        while self._freed and self._lock.acquire(blocking=False):
+            try:
+                while self._freed:
+                    self._add_gap(self._freed.popleft())
+                if self._gaps and self._gaps[-1].end == self._size:
+                    with suppress(OSError):  # the gap then remains in use
+                        self._file.truncate(self._gaps[-1].start)
+                        self._size = _sizes[self._file] = self._gaps.pop().start
+            finally:
+                self._lock.release()
+
+    def _add_gap(self, gap: _Extent) -> None:
+        gaps = self._gaps
+        index = bisect.bisect(gaps, gap)
+        if index < len(gaps) and gaps[index].start == gap.end:
+            gap = _Extent(gap.start, gaps.pop(index).end)
+        if index and gaps[index - 1].end == gap.start:
+            gaps[index - 1] = _Extent(gaps[index - 1].start, gap.end)
+        else:
+            gaps.insert(index, gap)
+
+
+class _CurrentFile:
+    """The shared file of this process, while it has records."""
+
+    def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        self._reference: weakref.ref[_SharedFile] | None = None
+
+    def get_or_create(self) -> _SharedFile:
+        """Return the file. If two threads each create one, both files work. Raises OSError."""
+        file = None if self._reference is None else self._reference()
+        if file is None:
+            file = _SharedFile()
+            self._reference = weakref.ref(file)
+        return file
+
+
+_current_file = _CurrentFile()
+call_in_forks(_current_file.forget)
+
+
+class SpoolRecord:
+    """Bytes in the shared file. They cannot be mapped, and their space is freed with this object.
+
+    Raises:
+        OSError: there is no writable folder on a disk.
+    """
+
+    def __init__(self) -> None:
+        self._file = _current_file.get_or_create()
+        self._extents: list[_Extent] = []
+        weakref.finalize(self, self._file.free, self._extents).atexit = False
+        self.nbytes = 0
+
+    def append(self, data: bytes | memoryview) -> None:
+        """Add flat bytes. Raises OSError if they do not fit; the earlier content can then still be read."""
+        rest = memoryview(data)
+        while rest:
+            extent = self._file.write(rest[:_BLOCK_BYTES])
+            rest = rest[extent.end - extent.start :]
+            if self._extents and self._extents[-1].end == extent.start:
+                extent = _Extent(self._extents.pop().start, extent.end)
+            self._extents.append(extent)
+        self.nbytes += len(data)
+
+    def blocks(self) -> Iterator[bytes]:
+        """Yield the content in order, in small blocks. Raises OSError."""
+        left = self.nbytes
+        for start, end in self._extents:
+            position = start
+            while left and position < end:
+                block = self._file.read(position, min(end - position, left, _BLOCK_BYTES))
+                position += len(block)
+                left -= len(block)
+                yield block
+
+    def read(self) -> bytearray:
+        """Return a copy of the content in memory."""
+        content = bytearray()
+        for block in self.blocks():
+            content += block
+        return content
+
+
+def _grow(file: IO[bytes], folder: str, nbytes: int, added_bytes: int) -> None:
+    """Count bytes that are about to be added to a file. Raises OSError if the spool has no room for them."""
+    _sizes[file] = nbytes + added_bytes
+    total = sum(_sizes.copy().values())
+    if total > spool_settings().limit_bytes:
+        raise OSError(errno.ENOSPC, _LIMIT_REACHED)
+    if total > shutil.disk_usage(folder).free - added_bytes:  # checkpoints need space, too
+        raise OSError(errno.ENOSPC, "their files would take more than half of the free space")
 
 
 def _close(file: IO[bytes]) -> None:

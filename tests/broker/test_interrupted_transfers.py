@@ -15,11 +15,11 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import (
     chunks,
     handover,
+    large_bodies,
     large_events,
     presence,
     publisher,
     redeliveries,
-    uploads,
 )
 from roleml.messaging.rabbitmq.process import process_of
 from roleml.messaging.transport import Transport
@@ -250,7 +250,8 @@ def test_stored_tasks_arrive_over_a_breaking_line_after_the_end_of_their_caller(
     has_spare: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(uploads.Uploads, "has_room", lambda *_: has_spare)
+    if not has_spare:  # as a caller of release 1.0.0 with many large tasks
+        monkeypatch.setattr(large_bodies, "_flags", lambda **flags: {"kept": 1} if flags["kept"] else {})
     near, far = connect("near", broker_url), connect("far", far_url)
     line.cut()
     near.send("far/role.work", content=MODEL * 2, kind=Kind.TASK)

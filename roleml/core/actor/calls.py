@@ -7,12 +7,12 @@ import random
 import time
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from roleml.core.actor.callers import Callers, require_allowed
 from roleml.core.actor.checkpoints import Checkpoints
 from roleml.core.actor.error_translation import at_caller, log_failure, of_handler
-from roleml.core.actor.handler_stats import HandlerStats
+from roleml.core.actor.handler_stats import HandlerStats, PileUp
 from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload, KeptVersions, PayloadVersion
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
@@ -33,7 +33,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
 from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import RESTORED, Address, Kind, remark_of, with_remark
+from roleml.messaging.envelope import RESTORED, Address, Envelope, Kind, remark_of, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
@@ -42,6 +42,8 @@ from roleml.messaging.transport import Absence
 from roleml.shared.executors import Instant, Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
 from roleml.shared.suggestions import did_you_mean
+
+T = TypeVar("T")
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
@@ -76,6 +78,10 @@ class Invocation(TaskInvocation):
     def has_arrived(self) -> bool:
         """False while the task may be on its way to its actor, even if it was cancelled."""
         return self._pending.accepted or (self._pending.done and not self._pending.forsaken)
+
+    def complete_upload(self) -> None:
+        """Let the payloads reach the callee even if the task is cancelled, since it needs them later."""
+        self._mailbox.transport.complete_upload(self._pending.id)
 
     def result(self, timeout: float | None = None) -> Any:
         self._wait(timeout)
@@ -130,6 +136,8 @@ class _Served(NamedTuple):
     control: StatusControl
     #: None if everybody may call it
     callers: Callers | None
+    #: for each task channel without a limit
+    pile_ups: dict[str, PileUp]
 
 
 class Calls:
@@ -163,6 +171,7 @@ class Calls:
         self.is_copy = False
         mailbox.server.accept[Kind.SERVICE] = self._accept
         mailbox.server.accept[Kind.TASK] = self._accept_task
+        mailbox.server.check_task = self._check_task
 
     @property
     def ctx(self) -> Context:
@@ -170,7 +179,11 @@ class Calls:
 
     def add_role(self, name: str, role: Role, callers: Callers | None = None) -> None:
         """Serve a role: for everybody, or only for ``callers``, this actor and its managers."""
-        self._roles[name] = _Served(role, self.address(name), self._statuses.ctrl(name), callers)
+        address, limits = self.address(name), _concurrency_limits(type(role))
+        unlimited = [channel for channel in type(role).tasks if channel not in limits]
+        pile_ups = {channel: PileUp(self._ctx, f"{address}.{channel}") for channel in unlimited}
+        self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, pile_ups)
+        self._mailbox.server.limit_tasks(name, limits)
         self._mailbox.transport.bind(name, type(role).services, type(role).tasks)
 
     def mark_answers(self, name: str, *, restored: bool) -> None:
@@ -204,6 +217,7 @@ class Calls:
         self._kept_payloads.pop(name, None)
         self._kept_versions.pop(name, None)
         self._mailbox.server.process_marks.pop(name, None)
+        self._mailbox.server.limit_tasks(name, {})
         self._origins.clear()
         self._mailbox.transport.unbind(name, keep_tasks=keep_tasks)
 
@@ -386,12 +400,26 @@ class Calls:
         )
 
     def _accept_task(self, request: Request) -> Job:
-        if not self._mailbox.transport.keeps_tasks or request.source[0] == self._ctx.profile.name:
-            return self._accept(request)
+        return self._unless_left_to_next_process(self._accept, request)
+
+    def _check_task(self, task: Envelope) -> None:
+        """Raise the error with which a task would be refused, apart from errors in its content."""
+
+        def check(request: Request) -> None:
+            served, _ = self._find_for_caller(request, "task")
+            self._admit(served.control).stop()
+
+        request = Request(Kind.TASK, task.source, task.target, task.channel, None)
+        self._unless_left_to_next_process(check, request)
+
+    def _unless_left_to_next_process(self, admit: Callable[[Request], T], task: Request) -> T:
+        """Return ``admit(task)``. Raises ``NotTakenError`` if the next process should run the task."""
+        if not self._mailbox.transport.keeps_tasks or task.source[0] == self._ctx.profile.name:
+            return admit(task)
         if self._leaving:
             raise NotTakenError(self._stopping)
         try:
-            return self._accept(request)
+            return admit(task)
         except RoleInteractionError as e:
             if self._leaving:  # the request waited for a paused role
                 raise NotTakenError(str(e)) from e
@@ -405,12 +433,8 @@ class Calls:
         """Admit a request if its role is open and has the channel. Blocks while the role is paused."""
         name, channel = request.target[1], request.channel
         kind = "service" if request.kind is Kind.SERVICE else "task"
-        if self._leaving and request.source[0] != self._ctx.profile.name and not self._mailbox.unanswered:
-            raise _not_now(f"{self.address(name)} is not open: {self._stopping}")
-        served, handler = self._find(name, channel, kind)
+        served, handler = self._find_for_caller(request, kind)
         source, target = _as_caller(request.source), served.address
-        if served.callers is not None:
-            require_allowed(self._ctx, served.callers, source, target, channel)
         try:
             message = as_message(request.content)
         except TypeError as e:
@@ -428,7 +452,18 @@ class Calls:
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
-        return partial(self._run, request, ticket, handler, source, message)
+        pile_up = served.pile_ups.get(channel) if request.kind is Kind.TASK else None
+        return partial(self._run, request, ticket, handler, source, message, pile_up)
+
+    def _find_for_caller(self, request: Request, kind: str) -> tuple[_Served, MessageHandler]:
+        """Return the role and the handler of a request, if its caller may use them now."""
+        name, channel = request.target[1], request.channel
+        if self._leaving and request.source[0] != self._ctx.profile.name and not self._mailbox.unanswered:
+            raise _not_now(f"{self.address(name)} is not open: {self._stopping}")
+        served, handler = self._find(name, channel, kind)
+        if served.callers is not None:
+            require_allowed(self._ctx, served.callers, _as_caller(request.source), served.address, channel)
+        return served, handler
 
     def _with_kept_payload(
         self, served: _Served, caller: RoleInstanceID, channel: str, message: Message
@@ -483,17 +518,23 @@ class Calls:
         handler: MessageHandler,
         source: RoleInstanceID,
         message: Message,
+        pile_up: PileUp | None,
         started: Started,
     ) -> Any:
         with ticket:
             is_kept = request.kind is Kind.TASK and self._mailbox.transport.keeps_tasks
             children = ended_children() if is_kept else None
+            if pile_up is not None:
+                pile_up.add((request.source, request.id))
             try:
                 return run_handler(self._stats, self._checkpoints, request, handler, source, message, started)
             except (RoleInteractionError, KeyboardInterrupt) as error:
                 if is_kept:
                     self._withhold_failure_of_stop(request, error, children)
                 raise
+            finally:
+                if pile_up is not None:
+                    pile_up.remove((request.source, request.id))
 
     def _withhold_failure_of_stop(self, request: Request, error: BaseException, children: object) -> None:
         """Leave a failed task to the next process, if the signal that stops this actor may have caused that.
@@ -512,6 +553,17 @@ class Calls:
         logger.warning(text, self._ctx.profile.name, error)
         self._mailbox.server.fall_silent()
         self._checkpoints.close()
+
+
+def _concurrency_limits(cls: type[Role]) -> dict[str, int]:
+    """Return the limits of a role's tasks, by channel. An override without a decorator inherits its limit."""
+    limits = {}
+    for channel, method in cls.tasks.items():
+        marks = (getattr(vars(each).get(method), MARK, None) for each in cls.__mro__)
+        declaration = next((mark for mark in marks if isinstance(mark, HandlerProperties)), None)
+        if declaration is not None and declaration.concurrency is not None:
+            limits[channel] = declaration.concurrency
+    return limits
 
 
 def _is_self_contained(handler: MessageHandler) -> bool:

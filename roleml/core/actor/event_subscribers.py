@@ -25,6 +25,7 @@ from roleml.core.role.exceptions import (
 from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Args, EventSubscriptionMode, Message, Payloads, as_message
 from roleml.core.status import StatusError
+from roleml.messaging.budget import DecodeEachTime
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
@@ -87,19 +88,25 @@ class Events:
     # delivery of events
 
     def _arrive(self, envelope: Envelope, decode: Callable[[], Any]) -> None:
-        """Distribute an event of another actor. The first handler reads it, for all others of this actor."""
+        """Distribute an event of another actor. The first handler reads it, for all others of this actor.
+
+        One that waits on disk is read by each handler, since a slow one would keep it in memory.
+        """
         result: list[Message | None] = []
 
         def read() -> Message | None:
-            if not result:
-                try:
-                    result.append(as_message(decode()))
-                except (CodecError, TypeError, ValueError) as e:
-                    logger.error(
-                        "dropped an unreadable message of %s/%s.%s: %s", *envelope.source, envelope.channel, e
-                    )
-                    result.append(None)
-            return result[0]
+            if result:
+                return result[0]
+            try:
+                message = as_message(decode())
+            except (CodecError, TypeError, ValueError) as e:
+                logger.error(
+                    "dropped an unreadable message of %s/%s.%s: %s", *envelope.source, envelope.channel, e
+                )
+                message = None
+            if message is None or not isinstance(decode, DecodeEachTime):
+                result.append(message)
+            return message
 
         purpose = LEARNING if envelope.note is None else envelope.note.purpose
         self.distribute((envelope.source, envelope.channel), envelope.sequence, read, purpose)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from bisect import bisect_left
@@ -10,12 +11,20 @@ from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
 from roleml.core.context import Context, ambient_context
+from roleml.messaging.envelope import Address
+from roleml.shared.clock import shared_clock
+
+logger = logging.getLogger("roleml.managers.task")
 
 #: Upper limits, in seconds, of the histogram of durations. The last bucket counts longer ones.
 BUCKETS_S = (0.001, 0.01, 0.1, 1.0, 10.0, 100.0)
 
 #: The text of an error is cut after this many characters.
 MOST_CHARACTERS = 500
+#: Tasks pile up if a channel runs this number beyond one for each caller, for this time.
+PILE, PILED_S = 32, 1.0
+#: A pile is reported again when it has grown by this factor.
+GROWTH = 4
 
 
 class Failed(NamedTuple):
@@ -131,3 +140,42 @@ class HandlerStats:
     @property
     def last_failure(self) -> Failed | None:
         return self._last
+
+
+class PileUp:
+    """The running tasks of a channel without a limit, with a warning if they start faster than they end.
+
+    It needs no lock: each change is a single operation.
+    """
+
+    def __init__(self, ctx: Context, where: str) -> None:
+        self._ctx = ctx
+        self._where = where
+        #: the caller and the id of each running task
+        self._running: set[tuple[Address, str]] = set()
+        self._warn_from = PILE
+        self._has_timer = False
+
+    def add(self, task: tuple[Address, str]) -> None:
+        self._running.add(task)
+        if len(self._running) > self._warn_from and not self._has_timer:
+            self._has_timer = True
+            shared_clock().after(PILED_S, self._warn_if_piled_up)
+
+    def remove(self, task: tuple[Address, str]) -> None:
+        self._running.discard(task)
+
+    def _warn_if_piled_up(self) -> None:
+        self._has_timer = False
+        running = self._running.copy()
+        callers = {caller for caller, _ in running}
+        if len(running) - len(callers) < self._warn_from:
+            return
+        self._warn_from = GROWTH * len(running)
+        with self._ctx.activate():
+            logger.warning(
+                "tasks pile up at %s: %d are running, each with a thread and its payloads in memory; "
+                "declare it with @rml.Task(concurrency=N), so that at most N run and the others wait",
+                self._where,
+                len(running),
+            )

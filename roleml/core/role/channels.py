@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from numbers import Integral
 from types import FunctionType
 from typing import Any, Literal, TypeVar, get_args, overload
 
@@ -44,6 +45,8 @@ class HandlerProperties:
     #: the method behind an expanded handler
     expanded: Callable[..., Any] | None = field(default=None, compare=False)
     self_contained: bool = False
+    #: the number of its tasks that a role runs concurrently; None for any number
+    concurrency: int | None = None
 
     @functools.cached_property
     def parameters(self) -> frozenset[str] | None:
@@ -185,19 +188,22 @@ class _ChannelDecorator(HandlerDecorator):
         expand: bool,
         checkpoint: bool,
         self_contained: bool = False,
+        concurrency: int | None = None,
     ) -> None:
         super().__init__(expand=expand)
         self.type = type
         self.channel_name = channel_name
         self.checkpoint = checkpoint
         self.self_contained = self_contained
+        self.concurrency = concurrency
 
     def _mark(self, handler: Handler) -> Handler:
         name = to_standardized_name(self.channel_name or handler.__name__)
         method = getattr(handler, "__wrapped__", None) if self.expand else None
-        setattr(
-            handler, MARK, HandlerProperties(self.type, name, self.checkpoint, method, self.self_contained)
+        properties = HandlerProperties(
+            self.type, name, self.checkpoint, method, self.self_contained, self.concurrency
         )
+        setattr(handler, MARK, properties)
         return handler
 
 
@@ -208,13 +214,20 @@ def _declare(
     expand: bool,
     checkpoint: bool,
     self_contained: bool = False,
+    concurrency: int | None = None,
 ) -> Any:
     if callable(channel_name):
-        return _ChannelDecorator(type, None, expand=False, checkpoint=False)(channel_name)
+        decorator = _ChannelDecorator(type, None, expand=False, checkpoint=False, concurrency=concurrency)
+        return decorator(channel_name)
     if channel_name is not None and name is not None:
         raise TypeError(f"the channel has two names, {channel_name!r} and {name!r}; give one")
     return _ChannelDecorator(
-        type, channel_name or name, expand=expand, checkpoint=checkpoint, self_contained=self_contained
+        type,
+        channel_name or name,
+        expand=expand,
+        checkpoint=checkpoint,
+        self_contained=self_contained,
+        concurrency=concurrency,
     )
 
 
@@ -256,6 +269,7 @@ def Task(
     expand: bool = False,
     checkpoint: bool = False,
     self_contained: bool = False,
+    concurrency: int | None = None,
 ) -> HandlerDecorator: ...
 def Task(  # noqa: N802
     channel_name: str | Callable[..., Any] | None = None,
@@ -264,6 +278,7 @@ def Task(  # noqa: N802
     expand: bool = False,
     checkpoint: bool = False,
     self_contained: bool = False,
+    concurrency: int | None = None,
 ) -> Any:
     """Declare a task: an asynchronous call, whose caller gets a
     :class:`~roleml.core.role.types.TaskInvocation` as soon as the call is accepted.
@@ -274,8 +289,31 @@ def Task(  # noqa: N802
     The caller logs a warning if the role has restarted without its state before it answers. With
     `self_contained=True`, there is no such warning: the task does not depend on earlier calls, or deals with
     their loss itself.
+
+    With `concurrency=N`, a role runs at most N tasks of this channel at a time, whoever calls them. Further
+    ones wait in order, without a thread, and on disk if they are many. They can be cancelled, and delay no
+    other channel. By default, there is no limit, so handlers may wait for each other.
     """
-    return _declare(ChannelType.TASK, channel_name, name, expand, checkpoint, self_contained)
+    return _declare(
+        ChannelType.TASK,
+        channel_name,
+        name,
+        expand,
+        checkpoint,
+        self_contained,
+        _checked_concurrency(concurrency),
+    )
+
+
+def _checked_concurrency(concurrency: Any) -> int | None:
+    if concurrency is None:
+        return None
+    text = f"the concurrency of a task is {concurrency!r}; write a whole number from 1, or None for no limit"
+    if isinstance(concurrency, bool) or not isinstance(concurrency, Integral):
+        raise TypeError(text)
+    if concurrency < 1:
+        raise ValueError(text)
+    return int(concurrency)
 
 
 class EventHandler(HandlerDecorator):

@@ -90,9 +90,15 @@ class SentChanges(SentModels):
                 self._reset_models(client, earlier.held, earlier.trained)
         try:
             with omitting(self._unneeded_bytes):
-                return super().call(messages, key, notify)
+                tasks = super().call(messages, key, notify)
         finally:
             self._unneeded_bytes.clear()
+        for client, call in self._open.items():
+            if call.is_whole and client in messages and self._is_real(client):
+                task = tasks.get(client)
+                if isinstance(task, Invocation):  # a slow client needs one whole model, however late
+                    task.complete_upload()
+        return tasks
 
     def _without_kept_models(self, messages: Messages) -> Messages:
         kept = self._kept

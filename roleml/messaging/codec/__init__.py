@@ -103,6 +103,7 @@ class Codec:
         body, imports no module that it names, and allocates memory only in proportion to its size.
         `refuse_pickle` is the reason if this body must not contain a pickle, although others may.
         """
+        body = body.loaded()
         source = _Incoming(refuse_pickle if self.allow_pickle else NO_PICKLE, body, self._usual)
         try:
             if len(body.header) > CHECKED_BYTES:

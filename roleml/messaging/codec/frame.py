@@ -23,8 +23,14 @@ _PREFIX = struct.Struct("<4sHIQ")
 _HUGE_BYTES = 32 * 1024 * 1024  # where glibc stops to keep freed memory
 
 
+class _WeaklyReferable:
+    """A base that allows weak references to a dataclass with slots. Python 3.10 has no option for that."""
+
+    __slots__ = ("__weakref__",)
+
+
 @dataclass(frozen=True, slots=True, eq=False)
-class Body:
+class Body(_WeaklyReferable):
     """An encoded value: a small header, and the memory of its arrays.
 
     The buffers of a body from `Codec.encode` are views of the sender's memory. Until `snapshot`, they show
@@ -45,6 +51,15 @@ class Body:
         if not self.buffers:
             return len(self.header)
         return len(self.header) + sum(buffer.nbytes for buffer in self.buffers)
+
+    @property
+    def buffer_bytes(self) -> int:
+        """The size of the buffers alone."""
+        return sum(buffer.nbytes for buffer in self.buffers)
+
+    def loaded(self) -> Body:
+        """Return the body with its header and buffers. Only one that waits on disk lacks them."""
+        return self
 
     def snapshot(self) -> Body:
         """Return the same body with its own memory. Each buffer that may change is copied once."""
@@ -128,6 +143,14 @@ def start_of_buffers(beginning: bytes | memoryview) -> int:
         return 0
     _, _, count, header_size = _PREFIX.unpack_from(beginning)
     return int(_PREFIX.size + 8 * count + header_size)
+
+
+def sizes_in_frame(beginning: bytes | memoryview, frame_bytes: int) -> tuple[int, int]:
+    """Return the size of the header and that of all buffers, given the beginning and the size of a frame."""
+    start = start_of_buffers(beginning)
+    if not 0 < start <= frame_bytes:  # it is damaged, as its reader will find
+        return frame_bytes, 0
+    return _PREFIX.unpack_from(beginning)[3], frame_bytes - start
 
 
 def huge_pages(nbytes: int) -> mmap.mmap | None:

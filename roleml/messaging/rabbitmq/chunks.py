@@ -13,8 +13,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from roleml.messaging.budget import CountedBody, ExcessBody, Share, SpilledBody, load_frame, reserve_for
 from roleml.messaging.codec import Body
-from roleml.messaging.codec.frame import huge_pages, start_of_buffers
+from roleml.messaging.codec.frame import huge_pages, sizes_in_frame, start_of_buffers
+from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
@@ -29,7 +31,7 @@ from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.messaging.rabbitmq.validation import Incoming
 from roleml.shared.crc import crc32
-from roleml.shared.spool import SpoolFile, belongs_on_disk, warn_of_fallback
+from roleml.shared.spool import SpoolFile, SpoolRecord, belongs_on_disk, spool_record, warn_of_fallback
 
 #: RabbitMQ disconnects a receiver that needs more than 30 s for a message. This takes 8.2 s at 256 kbit/s.
 #: It fills two frames of AMQP.
@@ -49,9 +51,9 @@ SLOW_BYTES_PER_S, SLOW_AFTER_S = 12.5e6, 0.25
 HUGE_BYTES = 4 << 20
 #: A transfer fails if no chunk arrives for this time, since its sender must be gone.
 STALLED_S = 120.0
-#: The same for a body in a durable queue. Nothing waits behind it, and its sender may return after an outage.
+#: The same for the body of a task or a reply, whose sender may return after an outage.
 ABANDONED_S = 3600.0
-#: After a pause of this length, a body no longer has precedence over later tasks.
+#: After a pause of this length, a body no longer has precedence over later tasks, and may be an orphan.
 PAUSE_S = 10.0
 #: The time that a message waits for its body, before a check whether the body can still arrive.
 BODY_MISSING_S = 1.0
@@ -105,10 +107,12 @@ class Assembly:
     only costs virtual memory.
     """
 
-    __slots__ = ("_filled", "_memory", "total")
+    __slots__ = ("_filled", "_is_counted", "_memory", "_share", "total")
 
     def __init__(self, total: Any = None) -> None:
-        self._memory: bytearray | mmap.mmap | SpoolFile = bytearray()
+        self._memory: bytearray | mmap.mmap | SpoolFile | SpoolRecord = bytearray()
+        self._is_counted = False
+        self._share: Share | None = None
         self._filled = 0
         self.total = total if isinstance(total, int) else None
 
@@ -119,7 +123,7 @@ class Assembly:
         end = self._filled + len(chunk)
         if not self._filled:
             self._memory = _storage_for(self.total or 0, chunk)
-        if isinstance(self._memory, SpoolFile):
+        if isinstance(self._memory, SpoolFile | SpoolRecord):
             try:
                 self._memory.append(chunk)
             except OSError as error:
@@ -135,11 +139,36 @@ class Assembly:
             self._memory += chunk
         self._filled = end
 
+    @property
+    def is_complete(self) -> bool:
+        return self.total is not None and self._filled >= self.total
+
+    def enter_budget(self) -> None:
+        """Count the body for the budget of waiting ones. Beyond it, move the body to the shared file."""
+        if self._is_counted or not self._filled:
+            return
+        self._is_counted = True
+        nbytes = max(self.total or 0, self._filled)
+        self._share = reserve_for(nbytes, has_file=isinstance(self._memory, SpoolFile))
+        if self._share is None:
+            self._memory = spool_record([self.frame()]) or self._memory
+
     def frame(self) -> memoryview:
-        """Return the received chunks. No others can be added afterwards."""
+        """Return the received chunks. Raises ``DecodeError`` if the disk has failed."""
+        if isinstance(self._memory, SpoolRecord):
+            return load_frame(self._memory)
         if isinstance(self._memory, SpoolFile):
             return self._memory.view()
         return memoryview(self._memory)[: self._filled]
+
+    def waiting_body(self) -> Body:
+        """Return the complete body in the form in which it waits. Raises ``DecodeError`` if it is damaged."""
+        self.enter_budget()
+        if isinstance(self._memory, SpoolRecord):
+            sizes = sizes_in_frame(next(self._memory.blocks()), self._filled)
+            return SpilledBody(b"", record=self._memory, sizes=sizes)
+        body = Body.from_frame(self.frame())
+        return ExcessBody.of(body) if self._share is None else CountedBody.of(body, self._share)
 
 
 def _storage_for(total: int, first_chunk: bytes) -> bytearray | mmap.mmap | SpoolFile:
@@ -177,6 +206,8 @@ class Transfer:
     event: Incoming | None = None
     #: for a task: whether its caller is connected; None until that is asked
     has_caller: bool | None = None
+    #: whether a task waits for it. Its caller may return after a long outage.
+    is_for_task: bool = False
 
     @property
     def is_slow(self) -> bool:
@@ -221,6 +252,14 @@ class Chunks:
         """Return the events whose bodies have begun to arrive."""
         return [each.event for each in self._transfers.values() if each.event is not None]
 
+    def paused(self) -> dict[tuple[str, str], Transfer]:
+        """Return the transfers that have not advanced for `PAUSE_S`, by source and id."""
+        now = time.monotonic()
+        return {key: each for key, each in self._transfers.items() if now - each.last_s >= PAUSE_S}
+
+    def has_failed(self, source: str, transfer_id: str) -> bool:
+        return (source, transfer_id) in self._failed
+
     def keepers(self) -> set[str]:
         """Return the actors from which missing chunks could be requested."""
         return {each.source for each in self._transfers.values() if each.kept}
@@ -262,6 +301,8 @@ class Chunks:
             raise TransferError(self._failed[key], transfer.tags) from e
         transfer.next_index += 1
         transfer.gauge.advance(len(content))
+        if self._actors and transfer.data.is_complete:  # on a cluster, its task may be far behind
+            transfer.data.enter_budget()
         return transfer
 
     def take(self, source: str, headers: Mapping[str, Any]) -> Transfer | None:
@@ -300,6 +341,7 @@ class Chunks:
         transfer = self._transfers.get(key) or self._begin(key)
         transfer.waiting.append(callback)
         transfer.kept |= reference.kept
+        transfer.is_for_task |= headers.get("kind") == Kind.TASK.value
 
     def prolong(self, source: str, transfer_id: str) -> None:
         """Go on waiting for a transfer, since its sender is about to continue it."""
@@ -321,7 +363,11 @@ class Chunks:
 
     def discard(self, source: str, headers: Mapping[str, Any]) -> list[int]:
         """Drop the incomplete body of a message, and return the deliveries of its chunks."""
-        transfer = self._transfers.pop((source, _reference_in(headers).transfer), None)
+        return self.drop(source, _reference_in(headers).transfer)
+
+    def drop(self, source: str, transfer_id: str) -> list[int]:
+        """Drop a transfer without an error, and return the deliveries of its chunks."""
+        transfer = self._transfers.pop((source, transfer_id), None)
         return [] if transfer is None else transfer.tags
 
     def reconnected(self) -> None:
@@ -344,7 +390,8 @@ class Chunks:
             transfer.attempt = uuid.uuid4().hex
             transfer.last_s = time.monotonic()
         heard_s = max(each.last_s for each in self._transfers.values() if each.source == source)
-        if transfer.kept and time.monotonic() - heard_s < STALLED_S:
+        most_silence_s = ABANDONED_S if transfer.is_for_task else STALLED_S
+        if transfer.kept and time.monotonic() - heard_s < most_silence_s:
             return Resend(transfer_id, source, transfer.next_index, transfer.attempt)
         text = f"the body from {source} was sent while this actor was disconnected"
         self.fail(source, transfer_id, text)

@@ -73,6 +73,7 @@ class Consumer:
         self._operations = operations
         self._inquiries = inquiries
         operations.owner = inbound.lost_requests.queues = self
+        inbound.orphans.check_drained = self._check_queue_drained
         inquiries.on_silence = self.bind_again
         self._lock = threading.Lock()
         self._endpoints: dict[str, Endpoint] = {}
@@ -299,7 +300,14 @@ class Consumer:
 
     def check_drained(self, request: Envelope, take_answer: Callable[[bool], None]) -> None:
         role = OWN_ENDPOINT if request.kind is Kind.CONTROL else request.target[1]
-        queue, tag = self._queue_and_tag(role, request.kind)
+        self._check_drained(*self._queue_and_tag(role, request.kind), take_answer)
+
+    def _check_queue_drained(self, tag: str, take_answer: Callable[[bool], None]) -> None:
+        queue = self._consumers.queue_of(tag)
+        if queue is not None:
+            self._check_drained(queue, tag, take_answer)
+
+    def _check_drained(self, queue: str, tag: str, take_answer: Callable[[bool], None]) -> None:
         consumers, is_drained = self._consumers, False
 
         def look(admin: pika.channel.Channel) -> Steps:
@@ -308,7 +316,7 @@ class Consumer:
             if self._connection.on_cluster and not found.consumer_count:
                 return  # a replicated queue that is too busy to count reports only zeros
             # A further consumer is that of a lost connection, and may hold the request.
-            if not found.message_count and found.consumer_count == consumers.count(tag):
+            if not found.message_count and found.consumer_count == int(consumers.consumes(tag)):
                 yield consumers.await_deliveries
                 is_drained = True
 
@@ -339,16 +347,20 @@ class Consumer:
             queue, tag, partial(self._inbound.take, self._acks), has_window=has_window, schedule=schedule
         )
 
-    def _after_missing_bodies(self, widen: Callable[[], None]) -> None:
-        """Admit more tasks once the missing bodies are here. They would use up each connection otherwise."""
-        if self._process.chunks.is_catching_up():
-            self._connection.later(CATCH_UP_CHECK_S, partial(self._after_missing_bodies, widen))
+    def _admit_more_tasks(self, tag: str, widen: Callable[[], None]) -> None:
+        """Widen the window of a queue once there is room for its tasks.
+
+        On a cluster, missing bodies come first. Whole tasks would use up each connection otherwise.
+        """
+        is_catching_up = self._connection.on_cluster and self._process.chunks.is_catching_up()
+        if is_catching_up or not self._inbound.tasks.has_room(tag):
+            self._connection.later(CATCH_UP_CHECK_S, partial(self._admit_more_tasks, tag, widen))
         else:
             widen()
 
     def _consumes(self, tag: str) -> bool:
         """Return true if this queue is consumed already, since all queues were declared again."""
-        return tag in self._channel.consumer_tags
+        return self._consumers.consumes(tag)
 
     def _bind(self, admin: pika.channel.Channel, name: str, endpoint: Endpoint, old: Endpoint) -> Steps:
         if name in self._endpoints and self._removed.pop(name, None) is not None:
@@ -378,11 +390,9 @@ class Consumer:
             return
         if self._consumes(tag):
             return
-        if self._connection.on_cluster:  # this queue has no chunks, but its whole tasks compete with them
-            is_unsteady = self._process.line.is_unsteady
-            take = self._prepare(queue, tag, has_window=is_unsteady, schedule=self._after_missing_bodies)
-        else:
-            take = self._prepare(queue, tag, has_window=True)
+        # On a cluster, this queue has no chunks, but its whole tasks compete with them.
+        has_window = not self._connection.on_cluster or self._process.line.is_unsteady
+        take = self._prepare(queue, tag, has_window=has_window, schedule=partial(self._admit_more_tasks, tag))
         self._inbound.early_requests.open(name, tag)
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)

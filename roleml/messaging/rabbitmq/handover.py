@@ -9,7 +9,7 @@ import logging
 from collections import deque
 from functools import partial
 
-from roleml.messaging.codec import Body, Codec
+from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq.chunks import BODY_MISSING_S, FAST_FROM_BYTES, Chunks, Transfer, TransferError
@@ -76,7 +76,7 @@ class Handover:
     def deliver_now(self, message: Incoming) -> None:
         """Deliver a message that has its body."""
         try:
-            body = Body.from_frame(message.body)
+            body = message.to_body()
         except DecodeError as e:
             self.fail(message.envelope, e)
         else:
@@ -92,11 +92,20 @@ class Handover:
         ]
 
     def attach_body(self, message: Incoming, transfer: Transfer) -> Incoming:
-        """Return a message with its complete body. The sender of a huge one learns how it has travelled."""
+        """Return a message with its complete body. The sender of a huge one learns how it has travelled.
+
+        Raises:
+            TransferError: the body is damaged.
+        """
         if len(transfer.data) > FAST_FROM_BYTES:
             is_fast = transfer.gauge.attempt == 1 and not transfer.is_slow
             self._outbound.send_note(transfer.source, Speed(is_fast))
-        return message.with_body(transfer.data.frame(), transfer.gauge.seconds)
+        try:
+            is_task = message.envelope.kind is Kind.TASK
+            body = transfer.data.waiting_body() if is_task else transfer.data.frame()
+        except DecodeError as error:
+            raise TransferError(str(error), transfer.tags) from error
+        return message.with_body(body, transfer.gauge.seconds)
 
     def fail(self, envelope: Envelope, error: DecodeError) -> None:
         """Report a missing or damaged body to the side that waits for an answer."""
@@ -125,6 +134,7 @@ class Handover:
             elif has_transfer(headers):
                 try:
                     transfer = self._process_chunks.take(source, headers)
+                    complete = message if transfer is None else self.attach_body(message, transfer)
                 except TransferError as e:
                     waiting.popleft()
                     self.fail(envelope, e)
@@ -137,7 +147,7 @@ class Handover:
                 waiting.popleft()
                 if transfer.kept and envelope.kind is not Kind.TASK:
                     self._outbound.send_note(source, Arrived(envelope.id))
-                self.deliver_now(self.attach_body(message, transfer))
+                self.deliver_now(complete)
             else:
                 waiting.popleft()
                 self.deliver_now(message)

@@ -16,19 +16,19 @@ from roleml.messaging.mailbox import EXPLAIN
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.call_order import FOLLOWS, EarlyRequests
-from roleml.messaging.rabbitmq.chunks import ABANDONED_S, Chunks, TransferError
+from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.handover import Handover
 from roleml.messaging.rabbitmq.headers import MalformedError
 from roleml.messaging.rabbitmq.inquiries import MOST_IDS, OVERDUE, OVERDUE_KIND
 from roleml.messaging.rabbitmq.large_bodies import (
-    Chunk,
     has_transfer,
     is_kept,
 )
 from roleml.messaging.rabbitmq.lost_requests import LostRequests
 from roleml.messaging.rabbitmq.operations import Operations
+from roleml.messaging.rabbitmq.orphans import Orphans
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
@@ -80,6 +80,7 @@ class Inbound:
         )
         self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
         self.lost_requests = LostRequests(ledger, outbound, connection, self.early_requests)
+        self.orphans = Orphans(self._chunks, process_chunks, ledger, outbound, connection)
         self.redelivered = 0
 
     def reconnected(self) -> None:
@@ -132,9 +133,7 @@ class Inbound:
     def _take_chunk(self, acks: Acks, method: Any, headers: Mapping[str, Any], body: bytes) -> None:
         chunks, source = self._chunks[method.consumer_tag], headers["from"].partition("/")[0]
         self._outbound.record_sign_of_life(source)
-        chunk = Chunk.of(headers)
-        if chunk is None or chunk.number == 0:
-            chunks.drop_stalled(ABANDONED_S)
+        self.orphans.watch(method.consumer_tag, acks)
         self._line.record_chunk(len(body))
         if topology.is_task_key(method.routing_key):
             acks.hold(method.delivery_tag)
@@ -145,9 +144,9 @@ class Inbound:
 
     def _take_other(self, message: Incoming, acks: Acks, method: Any) -> None:
         """Handle any message except a task. It is acknowledged already, so a request runs at most once."""
-        envelope, headers, body = message
+        envelope, headers, _ = message
         if "question" in headers:
-            self._answer_question(envelope, bytes(body))
+            self._answer_question(envelope, message.to_frame())
             if overdue := _overdue_requests(message):
                 self.lost_requests.search(overdue)
         elif envelope.kind is Kind.SERVICE:
@@ -176,10 +175,11 @@ class Inbound:
     def _deliver_large(self, message: Incoming, chunks: Chunks) -> None:
         try:
             transfer = chunks.take_complete(message.envelope.source[0], message.headers)
+            complete = self.handover.attach_body(message, transfer)
         except TransferError as e:
             self.handover.fail(message.envelope, e)
         else:
-            self.handover.deliver_now(self.handover.attach_body(message, transfer))
+            self.handover.deliver_now(complete)
 
     def _answer_question(self, envelope: Envelope, body: bytes) -> None:
         """Send a caller the outcomes of its requests."""

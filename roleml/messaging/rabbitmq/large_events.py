@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from roleml.messaging.codec import Body
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq.bindings import Subscriptions
 from roleml.messaging.rabbitmq.chunks import BODY_MISSING_S, OVER, Chunks
@@ -45,7 +44,7 @@ class LargeEvents:
         if reference is not None and not self._seen.add_if_new((source, reference.transfer)):
             return
         events = self.waiting.setdefault(source, deque())
-        events.append(event)
+        events.append(event.within_budget())
         if len(events) == 1:
             self._advance(source)
             self._set_timer()
@@ -53,15 +52,17 @@ class LargeEvents:
     def _advance(self, source: str) -> None:
         events = self.waiting[source]
         while events:
-            envelope, headers, frame = events[0]
+            envelope, headers, _ = events[0]
             try:
-                if Reference.of(headers) is not None:
+                if Reference.of(headers) is None:
+                    body = events[0].to_body()
+                else:
                     transfer = self._chunks.take(source, headers)
                     if transfer is None:
                         self._chunks.wait(source, headers, partial(self._advance, source))
                         return
-                    frame = transfer.data.frame()
-                self._subscriptions.deliver(envelope, headers, Body.from_frame(frame))
+                    body = transfer.data.waiting_body()
+                self._subscriptions.deliver(envelope, headers, body)
             except DecodeError as error:
                 logger.warning("an event %s of %s was lost: %s", envelope.channel, source, error)
             events.popleft()

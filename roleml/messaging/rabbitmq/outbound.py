@@ -6,15 +6,16 @@ import logging
 import threading
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Stamps
-from roleml.messaging.progress import Gauge, TransferProgress
+from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.call_order import FOLLOWS, Roles
 from roleml.messaging.rabbitmq.chunks import (
@@ -29,12 +30,13 @@ from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import headers_of, stamp_headers
 from roleml.messaging.rabbitmq.inquiries import GONE, NOT_SERVED, PROBE, Inquiries
 from roleml.messaging.rabbitmq.large_bodies import (
+    Lost,
     Note,
     Reference,
     has_spare,
 )
 from roleml.messaging.rabbitmq.presence import PresenceMonitor, wants_reply
-from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher, Upload
 from roleml.messaging.rabbitmq.redeliveries import SMALL_REPLY_BYTES, Ledger, Outcome
 from roleml.messaging.rabbitmq.uploads import Kept, Uploads
 from roleml.messaging.rabbitmq.validation import Incoming
@@ -69,6 +71,17 @@ class _Route(NamedTuple):
     event: Mapping[str, Any] | None = None
 
 
+@dataclass(eq=False)
+class _Upload(Upload):
+    """An upload, with the messages for which it is still needed."""
+
+    transfer: str = field(default_factory=lambda: uuid.uuid4().hex)
+    #: the actors that get its chunks
+    receivers: Collection[str] = ()
+    #: the ids of its messages, except for cancelled ones
+    needed_by: set[str] = field(default_factory=set)
+
+
 class Outbound:
     """The sender of an actor's messages. Thread-safe."""
 
@@ -85,13 +98,16 @@ class Outbound:
     ) -> None:
         self._name = name
         self._publish = partial(publisher.publish, stop=stop)
+        self._publisher = publisher
         self._monitor = monitor
         self._ledger = ledger
         self._receiver = receiver
         self._consuming = consuming
         self._uploads = uploads
-        #: the size of each upload; only its sender and its unconfirmed chunks keep a gauge alive
-        self._leaving = WeakKeyDictionary[Gauge, int]()
+        #: the size of each upload; only its sender and its messages keep it alive
+        self._leaving = WeakKeyDictionary[Upload, int]()
+        #: the uploads that a cancellation stops: by the id of a task, and by the request of a result
+        self._cancellable = WeakValueDictionary[str | tuple[str, str], _Upload]()
         self._leaving_lock = threading.Lock()
         #: the last task between two roles, until its result; see `call_order`
         self._last_tasks: dict[Roles, Outgoing] = {}
@@ -113,6 +129,9 @@ class Outbound:
                 self.inquiries.pending[message.headers["id"]] = message
             if not self.inquiries.has_timer:
                 self._consuming.post(self.inquiries.set_timer)
+        if first.kind is Kind.CANCEL:
+            for envelope in envelopes:
+                self._cancel_upload(envelope.id, envelope.id)
         if ahead:
             self._send_large(messages, body)
         else:
@@ -132,16 +151,15 @@ class Outbound:
         if body.nbytes <= WHOLE_BYTES:
             self._publish(Outgoing(exchange, "", headers, body.to_frame()))
             return
-        reference = Reference(uuid.uuid4().hex, frame_bytes(body), self._uploads.has_room(body.nbytes))
-        route = _Route(exchange, "", stamp_headers(stamps))
-        if reference.kept:
-            self._uploads.begin(reference.transfer, Kept(self._name, body.nbytes, exchange=exchange))
-            route = route._replace(event=headers | reference.headers())
-        self._upload(body, reference, [route], [Outgoing(exchange, "", headers)])
+        upload = _Upload()
+        reference = Reference(upload.transfer, frame_bytes(body), kept=True)
+        route = _Route(exchange, "", stamp_headers(stamps), event=headers | reference.headers())
+        self._uploads.begin(reference.transfer, Kept(self._name, exchange=exchange))
+        self._upload(upload, body, reference, [route], [Outgoing(exchange, "", headers)])
 
     def requeue(self, task: Incoming, released: Any) -> None:
         """Append a copy of a task to its queue. ``released()`` is called when the broker has stored it."""
-        key, headers, body = topology.call_key(task.envelope), dict(task.headers), bytes(task.body)
+        key, headers, body = topology.call_key(task.envelope), dict(task.headers), task.to_frame()
         self._publish(Outgoing(topology.CALL, key, headers, body, persistent=True, on_confirm=released))
 
     def dead_letter(self, envelope: Envelope, frame: bytes, reason: str, released: Any) -> None:
@@ -209,6 +227,10 @@ class Outbound:
     def ask_whether_connected(self, actor: str, take_answer: Callable[[bool], None]) -> None:
         """Ping an actor. The answer comes in the consuming connection's thread."""
         self._monitor.ask_for(actor)(callback=take_answer)
+
+    def is_congested(self) -> bool:
+        """Return true while the broker has yet to confirm as much as a sender may have in memory."""
+        return self._publisher.is_full()
 
     def send_note(self, actor: str, note: Note) -> None:
         """Send a note about a large body to the process of an actor."""
@@ -305,8 +327,35 @@ class Outbound:
     def leaving(self) -> list[TransferProgress]:
         """Return the bodies whose chunks the broker has not all confirmed."""
         with self._leaving_lock:
-            uploads = [gauge.read(self._name, total) for gauge, total in self._leaving.items()]
+            uploads = [
+                upload.gauge.read(self._name, total)
+                for upload, total in self._leaving.items()
+                if not upload.is_withdrawn
+            ]
         return [each for each in uploads if each.nbytes != each.total]
+
+    def cancel_result(self, request: tuple[str, str]) -> None:
+        """Stop the upload of a result, since its task is cancelled."""
+        if self._cancel_upload(request, request[1]):
+            self._uploads.release(*request)
+
+    def complete_upload(self, task_id: str) -> None:
+        """Let the upload of a task run to its end, even if the task is cancelled."""
+        with self._leaving_lock:
+            self._cancellable.pop(task_id, None)
+
+    def _cancel_upload(self, key: str | tuple[str, str], message_id: str) -> bool:
+        """Stop an upload unless another receiver needs it. Return false if the message has no upload."""
+        with self._leaving_lock:
+            upload = self._cancellable.pop(key, None)
+            if upload is None:
+                return False
+            upload.needed_by.discard(message_id)
+            if upload.needed_by:
+                return True
+        notes = [note_to(actor, self._name, Lost(upload.transfer)) for actor in upload.receivers]
+        self._publisher.withdraw(upload, *notes)
+        return True
 
     def _send_large(self, messages: Sequence[Outgoing], body: Body) -> None:
         """Send a body to the queues of its messages, and then the messages.
@@ -327,21 +376,36 @@ class Outbound:
             headers = {"BCC": others} if others else {}
             routes.append(_Route(topology.CALL, key, headers, dict(list(uses.items())[some])))
         is_fast = body.nbytes > FAST_FROM_BYTES and self._uploads.are_fast(receivers)
-        may_copy = not on_cluster and body.nbytes > WHOLE_BYTES and self._uploads.has_room(body.nbytes)
+        upload = _Upload(receivers=receivers, needed_by={envelope.id for envelope in envelopes})
         reference = Reference(
-            uuid.uuid4().hex,
+            upload.transfer,
             frame_bytes(body),
-            kept=on_cluster or (may_copy and kind is Kind.SERVICE),
-            spare=may_copy and kind is Kind.TASK and not is_fast,
+            kept=on_cluster or (kind is Kind.SERVICE and body.nbytes > WHOLE_BYTES),
+            spare=kind is Kind.TASK and not on_cluster,
         )
         if reference.kept or reference.spare:
             open_ = {(envelope.target[0], envelope.id) for envelope in envelopes}
-            kept = Kept(self._name, body.nbytes, receivers, open_, is_task=kind is Kind.TASK, is_fast=is_fast)
+            kept = Kept(self._name, receivers, open_, is_task=kind is Kind.TASK, is_fast=is_fast)
             self._uploads.begin(reference.transfer, kept)
-        self._upload(body, reference, routes, messages, is_fast=is_fast)
+        self._allow_cancellation(upload, envelopes)
+        self._upload(upload, body, reference, routes, messages, is_fast=is_fast)
+
+    def _allow_cancellation(self, upload: _Upload, envelopes: Sequence[Envelope]) -> None:
+        """Record the upload of tasks or of a result, so that their cancellation finds it."""
+        for envelope in envelopes:
+            if envelope.kind is Kind.TASK:
+                with self._leaving_lock:
+                    self._cancellable[envelope.id] = upload
+            elif envelope.kind is Kind.RESULT:
+                request = (envelope.target[0], envelope.id)
+                with self._leaving_lock:
+                    self._cancellable[request] = upload
+                if self._ledger.has_arrived(request) and self._ledger.held(request) is None:
+                    self.cancel_result(request)  # the cancellation came while the result was encoded
 
     def _upload(
         self,
+        upload: Upload,
         body: Body,
         reference: Reference,
         routes: Sequence[_Route],
@@ -350,12 +414,14 @@ class Outbound:
         is_fast: bool = False,
     ) -> None:
         """Send a body in chunks, and then its messages. A copy is made last, so that nobody waits for it."""
-        deadline, gauge = Deadline(), Gauge()
+        deadline, gauge = Deadline(), upload.gauge
         total = len(routes) * reference.size
         persistent = messages[0].persistent and not reference.kept
         with self._leaving_lock:
-            self._leaving[gauge] = total
+            self._leaving[upload] = total
         for chunk, content in split(body, reference.transfer, is_fast=is_fast):
+            if upload.is_withdrawn:
+                return
             deadline.report(logger, "%s is sending: %s", self._name, gauge.read(self._name, total).describe())
             for route in routes:
                 routed = chunk._replace(
@@ -363,10 +429,13 @@ class Outbound:
                 )
                 headers = {**routed.headers(self._name), **route.headers}
                 self._publish(
-                    Outgoing(route.exchange, route.key, headers, content, persistent=persistent, gauge=gauge)
+                    Outgoing(
+                        route.exchange, route.key, headers, content, persistent=persistent, upload=upload
+                    )
                 )
         for message in messages:
             message.headers |= reference.headers()
+            message.upload = upload
         self._publish(*messages)
         self._uploads.keep(reference.transfer, body)
 

@@ -1,13 +1,15 @@
 """The consumers of a channel, with limits for what the broker sends ahead.
 
-AMQP fixes the prefetch count of a consumer at its start. So a `Window` grows by a further consumer of the
-same queue. A queue keeps its order among the consumers of one channel.
+AMQP fixes the prefetch count of a consumer at its start. So a `Window` grows by replacing its consumer, and
+a queue never has more than one. Messages that were on their way to the old consumer still arrive, in order,
+and can be acknowledged later.
 """
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -15,12 +17,20 @@ import pika.channel
 
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.redeliveries import Acks, Line, Window
-from roleml.messaging.rabbitmq.steps import Steps, consume, together
+from roleml.messaging.rabbitmq.steps import Steps, consume
 
 #: pika's callback for a delivery
 Take = Callable[[Any, Any, Any, bytes], None]
 #: calls its argument when a window may grow
 Schedule = Callable[[Callable[[], None]], None]
+
+
+@dataclass(eq=False)
+class _Consumer:
+    """The current consumer of a queue."""
+
+    queue: str
+    tag: str
 
 
 class Consumers:
@@ -36,8 +46,8 @@ class Consumers:
         self._operations = operations
         self._widest = widest
         self._prefetch = 0
-        #: the tag of a queue's first consumer -> those of the further ones
-        self._further: dict[str, list[str]] = {}
+        #: by the tag of a queue's first consumer, which identifies the queue
+        self._consumers: dict[str, _Consumer] = {}
 
     def prepare(
         self, queue: str, tag: str, take: Take, *, has_window: bool, schedule: Schedule | None = None
@@ -47,32 +57,45 @@ class Consumers:
         This takes a round trip, beside which other channels can work. An exclusive consumer has no window.
         """
         self._set_prefetch(self._line.first_window if has_window else self._widest)
-        return self._through_window(queue, tag, take, schedule) if has_window else take
+        consumer = self._consumers[tag] = _Consumer(queue, tag)
+        return self._through_window(consumer, take, schedule) if has_window else take
 
     def cancel(self, tag: str) -> Steps:
         """Stop consuming a queue."""
-        tags = [*self._further.pop(tag, ()), tag]
-        yield together(*(partial(self._channel.basic_cancel, each) for each in tags))
+        consumer = self._consumers.pop(tag, None)
+        yield partial(self._channel.basic_cancel, tag if consumer is None else consumer.tag)
 
-    def count(self, tag: str) -> int:
-        """Return the number of consumers of the queue whose first consumer has this tag."""
-        return 1 + len(self._further.get(tag, ())) if tag in self._channel.consumer_tags else 0
+    def consumes(self, tag: str) -> bool:
+        """Return true if there is a consumer of the queue whose first consumer had this tag."""
+        return tag in self._consumers and self._consumers[tag].tag in self._channel.consumer_tags
+
+    def queue_of(self, tag: str) -> str | None:
+        """Return the queue whose first consumer had this tag, or None if it is not consumed."""
+        return self._consumers[tag].queue if self.consumes(tag) else None
 
     def await_deliveries(self, *, callback: Callable[[Any], Any]) -> None:
         """Make a round trip without an effect, whose answer follows the channel's earlier deliveries."""
         self._channel.basic_qos(prefetch_count=self._prefetch, callback=callback)
 
-    def _through_window(self, queue: str, tag: str, take: Take, schedule: Schedule | None) -> Take:
-        further = self._further[tag] = []
+    def _through_window(self, consumer: _Consumer, take: Take, schedule: Schedule | None) -> Take:
+        tag = consumer.tag
 
-        def add_consumer(prefetch: int | None, _: pika.channel.Channel) -> Steps:
-            if self._channel.is_open and self._further.get(tag) is further:
+        def replace_consumer(prefetch: int | None, _: pika.channel.Channel) -> Steps:
+            if not self._channel.is_open or self._consumers.get(tag) is not consumer:
+                return
+            if self._operations.channels.connection.on_cluster:
+                # A replicated queue takes back what is on its way. That must be over first, for the order.
+                yield partial(self._channel.basic_cancel, consumer.tag)
                 self._set_prefetch(prefetch or self._widest)
-                further.append(f"{uuid.uuid4().hex[:8]}+{tag}".encode()[:255].decode(errors="ignore"))
-                yield from consume(self._channel, queue, window.take, consumer_tag=further[-1])
+            else:  # without a pause, in which another process could take the inbox
+                self._set_prefetch(prefetch or self._widest)
+                self._channel.basic_cancel(consumer.tag)
+            consumer.tag = f"{uuid.uuid4().hex[:8]}+{tag}".encode()[:255].decode(errors="ignore")
+            window.restart(consumer.tag, prefetch)
+            yield from consume(self._channel, consumer.queue, window.take, consumer_tag=consumer.tag)
 
         def widen(prefetch: int | None) -> None:
-            begin = partial(self._operations.begin, partial(add_consumer, prefetch), check_widened)
+            begin = partial(self._operations.begin, partial(replace_consumer, prefetch), check_widened)
             if schedule is None:
                 begin()
             else:

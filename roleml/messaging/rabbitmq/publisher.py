@@ -8,7 +8,7 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -50,6 +50,16 @@ HOPELESS_S = 90.0
 RECONNECT_S = 2.0
 
 
+@dataclass(eq=False)
+class Upload:
+    """The chunks of a large body, and the messages that follow them. See `Publisher.withdraw`."""
+
+    gauge: Gauge = field(default_factory=Gauge)
+    #: whether a message that refers to the chunks has left, so that its receiver needs all of them
+    is_promised: bool = False
+    is_withdrawn: bool = False
+
+
 @dataclass(eq=False, slots=True)
 class Outgoing:
     """A message to the broker."""
@@ -70,8 +80,8 @@ class Outgoing:
     published: bool = False
     #: whether its exchange may vanish at any time; the message then counts as returned
     may_lack_exchange: bool = False
-    #: for a chunk: the measurement of its transfer
-    gauge: Gauge | None = None
+    #: for a chunk, and for a message that refers to chunks
+    upload: Upload | None = None
     #: whether it is dropped if a queue refuses it, since its sender repeats it anyway
     is_expendable: bool = False
     #: how often it was returned, and then sent again
@@ -128,11 +138,22 @@ class Pacer:
                     return
                 self._ahead_bytes += len(message.body)
                 message.sent_s = time.monotonic()
-            lane = _lane_of(message)
-            self._lanes[lane] -= 1
-            if not self._lanes[lane]:
-                del self._lanes[lane]
+            self._leave_lane(message)
             yield self.waiting.popleft()
+
+    def remove(self, upload: Upload) -> list[Outgoing]:
+        """Remove and return the waiting messages of an upload."""
+        removed = [each for each in self.waiting if each.upload is upload]
+        self.waiting = deque(each for each in self.waiting if each.upload is not upload)
+        for message in removed:
+            self._leave_lane(message)
+        return removed
+
+    def _leave_lane(self, message: Outgoing) -> None:
+        lane = _lane_of(message)
+        self._lanes[lane] -= 1
+        if not self._lanes[lane]:
+            del self._lanes[lane]
 
     def confirm(self, message: Outgoing) -> None:
         """Count a large message that the broker has handled, and adapt the limit to its delay."""
@@ -213,11 +234,18 @@ class Publisher:
         if large or self._has_too_many():
             with self._room:
                 if stop is not None:
-                    self._wait_for_room(stop, self._is_full if large else self._has_too_many)
+                    self._wait_for_room(stop, self.is_full if large else self._has_too_many)
                 self._bytes += large
         self._connection.post(self._publish, *messages)
         for message in messages:
             message.published = True
+
+    def withdraw(self, upload: Upload, *notes: Outgoing) -> None:
+        """Drop the messages of an upload that have not left, and later ones, and send ``notes`` instead.
+
+        This does nothing if a receiver may already wait for the chunks.
+        """
+        self._connection.post(self._withdraw, upload, notes)
 
     def _wait_for_room(self, stop: StopDeadline, is_full: Callable[[], bool]) -> None:
         if in_connection_thread():  # it makes the room
@@ -230,7 +258,8 @@ class Publisher:
             deadline.report(logger, "waiting until the broker accepts messages: %s", why)
         self._waiting -= 1
 
-    def _is_full(self) -> bool:
+    def is_full(self) -> bool:
+        """Return true if the senders of large messages have to wait."""
         return self._bytes > WINDOW_BYTES or self._has_too_many()
 
     def _has_too_many(self) -> bool:
@@ -268,8 +297,8 @@ class Publisher:
 
     def disconnected(self) -> None:
         self._channel = self._refusing = None
-        for gauge in {each.gauge for each in self._unconfirmed.values() if each.gauge is not None}:
-            gauge.attempt += 1
+        for upload in {each.upload for each in self._unconfirmed.values() if each.upload is not None}:
+            upload.gauge.attempt += 1
         self._queue[:0] = [*self._unconfirmed.values(), *self._pacer.restart()]
         self._unconfirmed.clear()
         self._tag = 0
@@ -355,10 +384,30 @@ class Publisher:
             self._queue.extend(messages)
             return
         for message in messages:
-            if (pacer.waiting or len(message.body) > LARGE_BYTES) and pacer.hold(message):
+            if message.upload is not None and message.upload.is_withdrawn:
+                self._drop([message])
+            elif (pacer.waiting or len(message.body) > LARGE_BYTES) and pacer.hold(message):
                 self._send(channel, pacer.take_due())
             else:
                 self._send(channel, (message,))
+
+    def _withdraw(self, upload: Upload, notes: Iterable[Outgoing]) -> None:
+        if upload.is_promised or upload.is_withdrawn:
+            return
+        upload.is_withdrawn = True
+        queued = [each for each in self._queue if each.upload is upload]
+        self._queue = [each for each in self._queue if each.upload is not upload]
+        self._drop([*self._pacer.remove(upload), *queued])
+        self._publish(*notes)
+        if self._channel is not None and self._channel.is_open:
+            self._send(self._channel, self._pacer.take_due())
+
+    def _drop(self, messages: list[Outgoing]) -> None:
+        """Free the room of withdrawn messages."""
+        with self._room:
+            self._bytes -= _large_bytes(messages)
+            self._room.notify_all()
+        self._advance_drains(messages)
 
     def _send(self, channel: pika.channel.Channel, messages: Iterable[Outgoing]) -> None:
         for message in messages:
@@ -367,6 +416,8 @@ class Publisher:
                 self._count += 1
                 self.published_bytes += len(message.body)
                 message.message_id = f"{self._boot}-{self._count}"
+                if message.upload is not None and message.envelope is not None:
+                    message.upload.is_promised = True
             self._tag += 1
             self._unconfirmed[self._tag] = message
             properties = PropertiesToSend(
@@ -400,8 +451,8 @@ class Publisher:
         large = 0
         for message in done:
             message.confirmed = True
-            if message.gauge is not None:
-                message.gauge.advance(len(message.body))
+            if message.upload is not None and message.body:
+                message.upload.gauge.advance(len(message.body))
             if len(message.body) > LARGE_BYTES:
                 large += len(message.body)
                 self._pacer.confirm(message)

@@ -298,7 +298,7 @@ class Acks:
 STEADY_AFTER_S = 600.0
 #: The first size of a window, in messages, on a steady and on an unsteady line.
 FIRST_WINDOW, FIRST_UNSTEADY_WINDOW = 4, 2
-#: A window that would be larger is opened fully.
+#: The largest window for large messages. One for small messages that would be larger is opened fully.
 LARGEST_WINDOW = 256
 #: A window is also opened fully if this number of small messages pass it in a row, within this time.
 BUSY_MESSAGES, BUSY_S = 64, 30.0
@@ -369,6 +369,8 @@ class Window:
 
     Without it, the broker writes a whole body to the socket at once. On a slow line, all other messages then
     wait behind that, and the broker hangs up if the socket stays full for 30 s.
+
+    Held messages fill the window of the consumer that got them. The next consumer begins with an empty one.
     """
 
     def __init__(
@@ -380,37 +382,54 @@ class Window:
         acks: Acks,
         line: Line,
     ) -> None:
-        """``widen(number)`` must admit so many more messages, or with None, open the window fully."""
-        self._size = size
-        self._consumer_tag = consumer_tag
+        """``widen(size)`` must replace the consumer, and call `restart`. None opens the window fully."""
+        self._queue_tag = consumer_tag
         self._take = take
         self._widen = widen
         self._acks = acks
         self._line = line
-        self._held: list[int] = []
         self._large_arrivals_s = deque[float](maxlen=FIRST_WINDOW)
         self._small_arrivals_s = deque[float](maxlen=BUSY_MESSAGES)
+        self.restart(consumer_tag, size)
+
+    def restart(self, consumer_tag: str, size: int | None) -> None:
+        """Continue with a new consumer. Its prefetch count is ``size``, or None if it needs no window."""
+        #: the consumer whose deliveries count; None while it is being replaced, or if the window is open
+        self._consumer_tag = None if size is None else consumer_tag
+        self._size = size or 0
+        self._held: list[int] = []
+        #: the number of large messages that should be on their way; None until one has arrived
+        self._timely: int | None = None
 
     def take(self, channel: Any, method: Any, properties: Any, body: bytes) -> None:
         """Pass a delivery on, and widen the window if it holds the line up."""
-        method.consumer_tag = self._consumer_tag
+        counts = method.consumer_tag == self._consumer_tag
+        method.consumer_tag = self._queue_tag
         self._take(channel, method, properties, body)
-        if self._size > LARGEST_WINDOW:
+        if not self._size:
             return
         self._acks.flush()
+        if not counts:
+            return
         self._held = list(filter(self._acks.is_held, (*self._held, method.delivery_tag)))
-        size = self._size
+        room = self._size - len(self._held)
         if len(body) > LARGE_BYTES:
-            wanted = len(self._held) + self._measure_large(len(body))
-            if wanted >= 2 * size or len(self._held) >= size:
-                size = max(wanted, 2 * size)
-        elif len(self._held) >= size:  # any number of tasks may be running
-            size *= 2 if size <= FIRST_WINDOW else 8
+            self._timely = min(LARGEST_WINDOW, self._measure_large(len(body)))
         elif method.delivery_tag not in self._held and self._measure_small():
-            size = LARGEST_WINDOW + 1
-        if size > self._size:
-            self._widen(None if size > LARGEST_WINDOW else size - self._size)
-            self._size = size
+            self._ask_for(None)
+            return
+        if self._timely is not None:
+            # The largest window cannot grow, so it is replaced early enough to keep a fast line busy.
+            available = room if self._size == LARGEST_WINDOW else self._size
+            if room <= 0 or self._timely >= 2 * available or self._timely == LARGEST_WINDOW > self._size:
+                self._ask_for(min(LARGEST_WINDOW, max(self._timely, self._size * 3 // 2)))
+        elif room <= 0:  # any number of tasks may be running
+            size = self._size * (2 if self._size <= FIRST_WINDOW else 8)
+            self._ask_for(size if size <= LARGEST_WINDOW else None)
+
+    def _ask_for(self, size: int | None) -> None:
+        self._consumer_tag = None
+        self._widen(size)
 
     def _measure_large(self, nbytes: int) -> int:
         """Record a large message. Return how many of its size should be on their way, or 0 if unknown."""

@@ -15,7 +15,10 @@ A task stays in its queue, delivered but not acknowledged, until the broker has 
 The chunks of a large body stay in the queue with their task, so that it survives both its caller and its
 callee. They leave earlier if the task might otherwise never finish: after a cut in their download, on a line
 that is narrow or keeps breaking, and during the upload of a large result. If restarted callers repeat their
-tasks, they leave on any line. The next process then needs the caller's spare copy.
+tasks, they leave on any line. The next process then needs the caller's spare copy. `orphans` removes the
+chunks of a task that never arrives.
+
+The body of a task counts for the `budget` from its first chunk until its handler starts.
 
 A copy is behind the tasks that were sent later. So its header ``requeued`` counts how often this happened,
 and the `Backlog` of the next process restores the order. The `Ledger` of `redeliveries` tells the cases
@@ -25,11 +28,13 @@ apart. All but `give_back` runs in the consuming thread.
 from __future__ import annotations
 
 import logging
+import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from roleml.messaging.budget import ExcessBody
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import Chunks, Transfer, TransferError
@@ -68,7 +73,8 @@ logger = logging.getLogger("roleml.messaging.rabbitmq")
 
 #: The limit for a count in a header. AMQP could not carry the successor of the largest one.
 MOST_COUNT = 2**62
-#: After so many attempts, chunks are acknowledged even without a spare copy. The task might never arrive.
+#: A caller of release 1.0.0 or earlier may have no spare copy. After so many attempts, its chunks are
+#: acknowledged all the same, since the task might never arrive.
 MOST_FULL_DOWNLOADS = 2
 
 
@@ -100,9 +106,12 @@ class ArrivingTasks:
         self._trials = trials
         self._callers_repeat_tasks = callers_repeat_tasks
         self._backlogs: dict[str, Backlog] = {}
+        #: consumer tag -> the last body from that queue for which neither the budget nor the disk had room
+        self._last_excess: dict[str, weakref.ref[ExcessBody]] = {}
 
     def settle_chunks(self, transfer: Transfer, acks: Acks) -> None:
         """Acknowledge the chunks of a task that have arrived, unless the broker should keep them."""
+        transfer.data.enter_budget()
         expects_cut = self._line.keeps_breaking or transfer.gauge.attempt > 1
         # Only the beginning counts, so that later pauses of the sender are not taken for a narrow line.
         is_slow = transfer.next_index == NARROW_CHUNKS + 1 and self._line.is_narrow
@@ -144,7 +153,7 @@ class ArrivingTasks:
             if backlog is not None:
                 backlog.expect_copy(envelope)
             return
-        complete = task
+        complete = task = task.within_budget()
         if has_transfer(headers) and not is_kept(headers):
             try:
                 complete, chunk_tags = self._with_body(task, self._chunks[method.consumer_tag], decision)
@@ -163,6 +172,18 @@ class ArrivingTasks:
                 backlog.add(complete, requeued)
             elif decision is Decision.RUN:
                 self._start(complete)
+            if decision is Decision.RUN and isinstance(complete.body, ExcessBody):
+                self._last_excess[method.consumer_tag] = weakref.ref(complete.body)
+                if backlog is not None:  # only a task that starts makes room
+                    backlog.stop_waiting()
+
+    def has_room(self, consumer_tag: str) -> bool:
+        """Return false while further tasks of a queue should stay in the broker, to save memory."""
+        if self._ledger.requeuing and self._outbound.is_congested():
+            return False
+        reference = self._last_excess.get(consumer_tag)
+        excess = None if reference is None else reference()
+        return excess is None or excess.is_read.is_set()
 
     def _replace_by_copy(self, task: Incoming, release: Callable[[], None], *, has_died: bool) -> None:
         """Append a copy of an earlier process's task to the queue. Its chunks remain in their place."""
@@ -205,6 +226,7 @@ class ArrivingTasks:
         """Handle the delivery of a cancellation."""
         acks.hold(method.delivery_tag)
         self._ledger.cancel(cancellation.request)
+        self._outbound.cancel_result(cancellation.request)
         acks.release([method.delivery_tag])
         backlog = self._backlogs.get(method.consumer_tag)
         for same in backlog.cancel(cancellation.envelope) if backlog is not None else ():
@@ -247,7 +269,7 @@ class ArrivingTasks:
         def declared(error: BaseException | None) -> None:
             if error is not None:
                 logger.error("actor %s cannot create its dead-letter queue: %s", self._name, error)
-            self._outbound.dead_letter(envelope, bytes(task.body), text, release)
+            self._outbound.dead_letter(envelope, task.to_frame(), text, release)
             self._outbound.fail(envelope, text)
 
         declare = partial(
@@ -285,6 +307,7 @@ class ArrivingTasks:
             self.expect(consumer_tag, 0, is_open=False)
             return
         self._chunks.pop(consumer_tag, None)
+        self._last_excess.pop(consumer_tag, None)
         if consumer_tag in self._backlogs:
             self._let_go(consumer_tag)
 
@@ -296,7 +319,7 @@ class ArrivingTasks:
 
     def _let_go(self, consumer_tag: str) -> None:
         backlog = self._backlogs.pop(consumer_tag)
-        for task in backlog.in_order():
+        for task in backlog.take_in_order():
             self._start(task)
 
 
@@ -355,9 +378,15 @@ class Backlog:
         self._copies.pop(task.envelope._replace(note=None), None)
         self._tasks.append((requeued, task))
 
-    def in_order(self) -> list[Incoming]:
-        """Return the tasks as they were sent: the most often requeued are the oldest."""
-        return [task for _, task in sorted(self._tasks, key=lambda each: -each[0])]
+    def take_in_order(self) -> list[Incoming]:
+        """Remove and return the tasks as they were sent: the most often requeued are the oldest."""
+        tasks, self._tasks = self._tasks, []
+        return [task for _, task in sorted(tasks, key=lambda each: -each[0])]
+
+    def stop_waiting(self) -> None:
+        """Go on without the messages that have not arrived yet."""
+        self._missing = 0
+        self._end_if_complete()
 
     def open(self) -> None:
         self._is_open = True
@@ -389,8 +418,7 @@ class Backlog:
         if self._missing < missing:
             self._look_later()
         else:
-            self._missing = 0
-            self._end_if_complete()
+            self.stop_waiting()
 
     def _end_if_complete(self) -> None:
         if self._is_open and self._missing <= 0:

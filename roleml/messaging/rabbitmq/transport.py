@@ -159,6 +159,10 @@ class RabbitTransport(Transport):
             for envelope in envelopes:
                 self._receiver.returned(envelope, Absence.STOPPED)
 
+    def complete_upload(self, task_id: str) -> None:
+        if self._started:
+            self._outbound.complete_upload(task_id)
+
     def offer(self, endpoint: str, channel: str) -> None:
         self._consumer.offer(endpoint, channel)
         self._roll_calls.look_for_exchange()

@@ -1,4 +1,8 @@
-"""The copies of large bodies that a sender keeps, from which a receiver can get missing chunks."""
+"""The copies of large bodies that a sender keeps, from which a receiver can get missing chunks.
+
+A receiver may acknowledge the chunks of a task early, so each task with chunks has a copy until its result.
+The copies count for the `budget`.
+"""
 
 from __future__ import annotations
 
@@ -9,19 +13,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from roleml.messaging.budget import copy_within_budget
 from roleml.messaging.codec import Body
+from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.rabbitmq import topology
 from roleml.messaging.rabbitmq.chunks import STALLED_S, note_to, split
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.large_bodies import Lost, Resend, Sending
-from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher, Upload
 from roleml.messaging.rabbitmq.redeliveries import Recent
 from roleml.shared.deadline import StopDeadline
-from roleml.shared.spool import belongs_on_disk
 
-#: Limits for the copies in memory and in files. Beyond them, only a cluster gets further copies.
-MEMORY_BYTES = 64 << 20
-MOST_FILES = 16
 #: Subscribers do not confirm events. This number of the latest large ones is kept for each channel.
 KEPT_EVENTS = 2
 #: A receiver's line counts as fast for this time after its `Speed` note.
@@ -40,6 +42,7 @@ class Served:
     request: Resend
     #: whether some of its chunks have yet to reach the broker
     is_uploading: bool = False
+    upload: Upload = field(default_factory=Upload)
 
 
 @dataclass(eq=False)
@@ -47,7 +50,6 @@ class Kept:
     """A body that receivers may request again."""
 
     owner: str
-    nbytes: int
     #: actor -> number of messages to it that use the body
     uses: Mapping[str, int] = field(default_factory=dict)
     #: messages whose receivers still need the body
@@ -94,14 +96,6 @@ class Uploads:
         """Return true if each of these actors has lately got a huge body quickly, and without a cut."""
         return all(self._fast_until_s.get((each, ""), 0.0) > time.monotonic() for each in receivers)
 
-    def has_room(self, nbytes: int) -> bool:
-        """Return true if a copy of this size is within the limits."""
-        with self._lock:
-            sizes = [kept.nbytes for kept in self._kept.values()]
-        if belongs_on_disk(nbytes):
-            return sum(map(belongs_on_disk, sizes)) < MOST_FILES
-        return nbytes + sum(size for size in sizes if not belongs_on_disk(size)) <= MEMORY_BYTES
-
     def begin(self, transfer: str, kept: Kept) -> None:
         """Record a body that is about to be sent. Requests for it are ignored until :meth:`keep`."""
         with self._lock:
@@ -117,7 +111,7 @@ class Uploads:
         kept = self._kept.get(transfer)
         if kept is None or (kept.is_fast and not kept.is_task and kept.dropped.wait(ARRIVAL_S)):
             return
-        kept.body = body.on_disk().snapshot()
+        kept.body = copy_within_budget(body)
         kept.needed_s = time.monotonic()
         self._connection.post(self._set_timer)
 
@@ -137,6 +131,8 @@ class Uploads:
             if transfer is not None:
                 kept = self._kept[transfer]
                 kept.open.discard((receiver, request_id))
+                if receiver in kept.served and all(actor != receiver for actor, _ in kept.open):
+                    self._publisher.withdraw(kept.served.pop(receiver).upload)
                 if not kept.open:
                     self._forget(transfer)
 
@@ -205,6 +201,11 @@ class Uploads:
                 end_attempt()
 
         key, uses = topology.process_key(receiver), {receiver: kept.uses.get(receiver, 1)}
+        try:
+            body = body.loaded()
+        except DecodeError:
+            self._publisher.publish(note_to(receiver, kept.owner, Lost(request.transfer)))
+            return
         missing = split(body, request.transfer, first=request.first, is_fast=kept.is_fast)
         following = next(missing, None)
         served.is_uploading = following is not None
@@ -213,6 +214,7 @@ class Uploads:
             following = next(missing, None)
             headers = chunk._replace(kept=True, uses=uses).headers(kept.owner)
             message = Outgoing(topology.CALL, key, headers, content, on_unroutable=take_returned)
+            message.upload = served.upload
             if following is None:
                 message.on_confirm = end_upload
             self._publisher.publish(message, stop=StopDeadline())

@@ -13,7 +13,10 @@ from enum import Enum
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from roleml.messaging.budget import COUNTED_FROM_BYTES, within_budget
+from roleml.messaging.codec import Body
 from roleml.messaging.envelope import Address, Envelope, Kind
+from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.observers import owner_of
 from roleml.messaging.progress import ACCOUNTED_S
 from roleml.messaging.rabbitmq import large_bodies, topology
@@ -74,15 +77,32 @@ class Incoming(NamedTuple):
 
     envelope: Envelope
     headers: Mapping[str, Any]
-    #: empty if the headers refer to a large body
-    body: bytes | memoryview
+    #: a frame, which is empty if the headers refer to a large body; or a body that waits within the budget
+    body: bytes | memoryview | Body
 
     @property
     def request(self) -> tuple[str, str]:
         """The sending actor and the id, which together identify a request."""
         return self.envelope.source[0], self.envelope.id
 
-    def with_body(self, body: memoryview, seconds: float) -> Incoming:
+    def to_frame(self) -> bytes:
+        """Return the content in one piece, for a copy of the message."""
+        return self.body.to_frame() if isinstance(self.body, Body) else bytes(self.body)
+
+    def to_body(self) -> Body:
+        """Return the content for a receiver. Raises ``DecodeError`` if it is not a frame."""
+        return self.body if isinstance(self.body, Body) else Body.from_frame(self.body)
+
+    def within_budget(self) -> Incoming:
+        """Return the message in the form in which it waits. A damaged one fails only when it is delivered."""
+        if isinstance(self.body, Body) or len(self.body) < COUNTED_FROM_BYTES:
+            return self
+        try:
+            return self._replace(body=within_budget(self.to_body()))
+        except DecodeError:
+            return self
+
+    def with_body(self, body: memoryview | Body, seconds: float) -> Incoming:
         """Return the message with its large body, instead of the reference to it.
 
         Its note tells the account how many `seconds` the body took to arrive.

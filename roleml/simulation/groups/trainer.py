@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -34,6 +35,8 @@ CLIENTS = "clients"
 GROUPS = "group_trainers"
 #: Up to this number, all clients are created at the start. The report of the run then lists all of them.
 FEW_CLIENTS = 200
+#: In an asynchronous run, each client may have a task of its own here. These are no pile-up.
+_ANY_NUMBER = sys.maxsize
 
 
 class GroupTrainer(Role):
@@ -76,7 +79,7 @@ class GroupTrainer(Role):
             elif config.get("checkpoint"):
                 self.roster.get_or_create(name)
 
-    @Task(expand=True, self_contained=True)
+    @Task(expand=True, self_contained=True, concurrency=_ANY_NUMBER)
     def ask(
         self,
         caller: RoleInstanceID,
@@ -121,7 +124,7 @@ class GroupTrainer(Role):
         self._open_calls[call] = (ClientLoops(tasks, run, writer.shrink_answer), writer)
         return self._next_reply(call)
 
-    @Task("continue", expand=True, self_contained=True)
+    @Task("continue", expand=True, self_contained=True, concurrency=_ANY_NUMBER)
     def continue_call(self, _: RoleInstanceID, call: str) -> dict[str, Any]:
         """Return further outcomes of an earlier `ask`."""
         self.require(call in self._open_calls, f"{self.id} has no open call {call}")

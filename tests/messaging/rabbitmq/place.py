@@ -16,7 +16,7 @@ from roleml.messaging.rabbitmq.inbound import Inbound
 from roleml.messaging.rabbitmq.operations import Operations
 from roleml.messaging.rabbitmq.outbound import Outbound
 from roleml.messaging.rabbitmq.presence import PresenceMonitor
-from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
+from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher, Upload
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
 from roleml.messaging.rabbitmq.trials import Trials
 from roleml.messaging.rabbitmq.uploads import Uploads
@@ -78,6 +78,13 @@ class Place:
                 self.meanwhile()
             self.sent.append(message)
             message.published = True
+
+    def withdraw(self, upload: Upload, *notes: Outgoing) -> None:
+        upload.is_withdrawn = True
+        self.publish(*notes)
+
+    def is_full(self) -> bool:
+        return False
 
     # replaces the mailbox
 

@@ -34,7 +34,7 @@ def test_a_body_is_complete_whatever_size_its_sender_has_announced(
 
 def keep(me: Place, name: str, receivers: str, **more: Any) -> None:
     uses = {(receiver, name) for receiver in receivers}
-    me.uploads.begin(name, Kept("me", 1 << 20, dict.fromkeys(receivers, 1), uses, **more))
+    me.uploads.begin(name, Kept("me", dict.fromkeys(receivers, 1), uses, **more))
     me.uploads.keep(name, Codec().encode(bytes(200_000)))
 
 
@@ -62,14 +62,11 @@ def test_a_body_is_kept_while_a_receiver_downloads_and_that_of_a_task_until_all_
     assert sizes == [2, 2, 1, 1, 1, 0]
 
 
-def test_the_copies_of_a_sender_are_limited() -> None:
+def test_a_source_keeps_only_the_last_events_of_a_channel() -> None:
     me = Place("me")
     for number in range(5):
         keep(me, f"event {number}", "", exchange="x")
     assert len(me.uploads) == uploads.KEPT_EVENTS
-    while me.uploads.has_room(1 << 20):
-        keep(me, str(len(me.uploads)), "a")
-    assert len(me.uploads) << 20 == uploads.MEMORY_BYTES
 
 
 def test_chunks_are_sent_again_only_after_a_known_loss(monkeypatch: pytest.MonkeyPatch) -> None:
