@@ -40,13 +40,18 @@ except ImportError:  # an internal name, which a1609ed9 has elsewhere
 
 state, submissions = Store([Folder(Path("queue"))]).load()
 record = SiteRecord(Path())
+directory = KeyDirectory(Path("keys.json"))
+if hasattr(directory, "offer"):  # a1609ed9 has another method
+    keys, _ = directory.offer(HubSettings())
+else:
+    keys = directory.news_for(CheckIn(key="a"), HubSettings())
 print(json.dumps({
     "package": str(Path(roleml.__file__).parents[1]),
     "devices": read_settings(HubSettings, Path("hub.yaml")).devices,
     "min_count": read_settings(DeviceSettings, Path("north.invitation")).min_count,
     "user": user_login("alice.invitation")[0],
     "queue": [Submission.unpack(submissions[each.digest]).study.name for each in state.tickets],
-    "keys": KeyDirectory(Path("keys.json")).news_for(CheckIn(key="a"), HubSettings()),
+    "keys": keys,
     "spent": Ledger(Path()).spent("patients", "/patients.csv"),
     "record": [run.state for run in record.runs()] + record.faults(),
 }))

@@ -171,9 +171,14 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
 
     unreleased = [f"later RoleML for .*{feature}" for feature in UNRELEASED]
     refusals = {answer: rf"{answer} \(version \d+\.\d+\.\d+\)" for answer in unreleased}
+    # A site checks the features first. It then refuses code that its owner has not allowed.
+    has_feature = "accepted|is not allowed here, and the run is not signed"
     _, *lines = judge(package_of(LAST_RELEASE), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
-        assert re.search(refusals.get(answer, "accepted"), line), options
+        needs_own_code = options.get("model") == "some/model" or "released_readers" in options.get(
+            "reader", ""
+        )
+        assert re.search(refusals.get(answer, has_feature if needs_own_code else "accepted"), line), options
 
 
 @pytest.mark.parametrize(
