@@ -16,6 +16,7 @@ from roleml.federated.evaluation_overview import EvaluationOverview
 from roleml.federated.overview import Overview
 from roleml.library.analytics.table import ClientTable
 from roleml.library.data.data import Data
+from roleml.library.data.tables.far_values import column_scales
 from roleml.library.prediction.saved import MODEL_FILE, forest_in
 from roleml.library.trees.options import TreeOptions
 from roleml.library.trees.scoring import score_sums, scores_of
@@ -116,7 +117,11 @@ class _TreesOverview(_TabularOverview):
     def trained(self, folder: Path) -> Any:
         """Load the boosted trees that a run has saved in its folder."""
         data = self.plan.data
-        return forest_in(folder / MODEL_FILE, self.plan.given, data.preparation.styles if data else None)
+        if data is None:
+            return forest_in(folder / MODEL_FILE, self.plan.given)
+        forest = forest_in(folder / MODEL_FILE, self.plan.given, data.preparation.styles)
+        forest.column_scales = column_scales(data.schema.inputs)
+        return forest
 
     def _class_names(self, data: Data, folder: Path) -> list[str]:
         """Return the class names of the trees saved in a run folder, in the order of their outputs."""

@@ -304,3 +304,31 @@ def test_the_checksum_notices_one_changed_number(dtype: torch.dtype, position: i
 )
 def test_the_checksum_of_a_view_is_that_of_its_values(view: torch.Tensor) -> None:
     assert checksum(view) == checksum(torch.empty(view.shape, dtype=view.dtype).copy_(view))
+
+
+def three_layers(*frozen: int, seed: int) -> nn.Sequential:
+    """Return a module whose first layer is always the same, like a pretrained one."""
+    torch.manual_seed(0)
+    first = nn.Linear(4, 8)
+    torch.manual_seed(seed)
+    net = nn.Sequential(first, nn.Linear(8, 8), nn.Linear(8, 3))
+    for layer in frozen:
+        net[layer].requires_grad_(False)
+    return net
+
+
+@pytest.mark.parametrize("frozen_at_first", [(), (0,)])
+def test_frozen_weights_of_start_from_are_loaded_from_the_file(frozen_at_first: tuple[int, ...]) -> None:
+    train(three_layers(*frozen_at_first, seed=1), output="first")
+    second = train(three_layers(0, 1, seed=2), start_from="first", output="second")
+    loaded = federated.load("second", three_layers(0, 1, seed=3))
+    assert_same_weights(loaded.model, second.model)
+
+    other_body = three_layers(0, 1, seed=3)
+    other_body[0].weight.neg_()
+    if frozen_at_first:  # no file has this layer
+        with pytest.raises(ValueError, match="other outputs than the trained one"):
+            federated.load("second", other_body)
+    else:
+        assert_same_weights(federated.load("second", other_body).model, second.model)
+        assert_same_weights(federated.load("second", three_layers(seed=4)).model, second.model)

@@ -38,7 +38,8 @@ from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import checksum
 from roleml.library.data.splits.site_rules import apply_min_count, require_client
 from roleml.library.data.splits.targets import Targets
-from roleml.library.floors import floors
+from roleml.library.data.tables.far_values import column_scales
+from roleml.library.floors import floors, warn_owner
 from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.data")
@@ -173,6 +174,8 @@ class Data:
         if self._logs_warnings:
             for warning in warnings:
                 warn_once(logger, warning)
+            for warning in data._warnings_for_owner:
+                warn_owner(warning)
         return data._make_share(part, client)
 
     def _require_part(self, part: str) -> None:
@@ -186,11 +189,23 @@ class Data:
                 hint = f"; add '{part}: 0.1' to the options of all parts"
             raise ValueError(f"{self.name} has no {self.source.noun} in the part {part!r}{hint}")
 
+    @property
+    def _is_at_site(self) -> bool:
+        return bool(self.options.schema) and not self.clients
+
     def _warnings_for_log(self) -> list[str]:
         """Return the warnings about the data. Those of a site quote no cells, as its log goes to others."""
-        is_site = bool(self.options.schema) and not self.clients
         warnings = [*self.warnings, *self.transform_warnings()]
-        return [each.unquoted if is_site and isinstance(each, Quoting) else each for each in warnings]
+        if not self._is_at_site:
+            return warnings
+        return [each.unquoted if isinstance(each, Quoting) else each for each in warnings]
+
+    @cached_property
+    def _warnings_for_owner(self) -> list[str]:
+        """The warnings that describe a site's values. With made-up scales, a run could search for these."""
+        if not self._is_at_site:
+            return []
+        return self.source.far_value_warnings(column_scales(self.schema.inputs))
 
     def _make_share(self, part: str, client: int | str | None) -> Share:
         indices = self.indices(part, client)

@@ -19,6 +19,7 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import some
 from roleml.library.data.reader_choice import open_source, read_for_prediction
+from roleml.library.data.tables.far_values import column_scales
 from roleml.library.data.tables.formats import FORMATS, as_rows
 from roleml.library.data.tables.survey import Style
 from roleml.library.models.conversations import as_prompt_rows
@@ -131,7 +132,8 @@ class Preparation:
         if source.noun != "rows" and self.schema.inputs and self.schema.shape:
             raise ValueError(f"the model was trained on a table; pass rows with {self._columns_text}")
         take = self.encoder(source)
-        for warning in (*source.prediction_warnings(), *getattr(take, "warnings", [])):
+        far_values = source.far_value_warnings(column_scales(self.schema.inputs))
+        for warning in (*source.prediction_warnings(), *getattr(take, "warnings", []), *far_values):
             warn_once(logger, warning)
         channels = 1 if options.grey else 3
         for x in map(take, _slices(np.arange(len(source.parts)), size)):

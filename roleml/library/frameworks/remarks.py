@@ -15,9 +15,16 @@ from roleml.library.frameworks.trial import Arguments, Trial
 def target_scaling_notes(
     trial: Trial, framework: Framework, arguments: Arguments, model: Any
 ) -> Iterator[str]:
-    """Yield a note on whether a regression's target is standardised, if the user left that to RoleML."""
+    """Yield a note on whether a regression's target is standardised, if the user left that to RoleML.
+
+    A model with a standardised target also gets a note on its export.
+    """
     scales = getattr(model, "scales_target", None)
-    if scales is None or trial.schema.task != "regression" or trial.options.scale_target is not None:
+    if scales is None or trial.schema.task != "regression":
+        return
+    if scales:
+        yield "to export the model with the scale of its target, see docs/train/predict.md"
+    if trial.options.scale_target is not None:
         return
     if scales and framework.has_own_loop:
         yield (

@@ -38,14 +38,17 @@ def load_params(model: Any, file: str | os.PathLike[str], *, complete: bool = Fa
     if Path(file).suffix == ".json" and hasattr(model, "load_file"):  # boosted trees
         model.load_file(file)
         return
+    set_saved_params(model, read_params(file), str(file), complete=complete)
+
+
+def read_params(file: str | os.PathLike[str]) -> dict[str, Any]:
+    """Return the weights in an `.npz` or safetensors file, by name."""
     if Path(file).suffix == ".npz":
         with np.load(file) as arrays:
-            saved = dict(arrays)
-    else:
-        from safetensors.torch import load_file
+            return dict(arrays)
+    from safetensors.torch import load_file
 
-        saved = load_file(file)
-    set_saved_params(model, saved, str(file), complete=complete)
+    return load_file(file)
 
 
 def set_saved_params(model: Any, saved: dict[str, Any], origin: str, *, complete: bool = False) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -195,7 +196,11 @@ class Predictor:
         Raises:
             ValueError: the table lacks the column.
         """
-        options = self.preparation.options if self.preparation else ReadOptions(**self._model.reading)
+        options: ReadOptions
+        if self.preparation is None:
+            options = ReadOptions(**{**self._model.reading, "target": self._model.problem.target})
+        else:
+            options = replace(self.preparation.options, schema=self.preparation.schema.to_dict())
         grid = grid_of(Path(file), options)
         places = {key_of(name): at for at, name in enumerate(grid.names)}
         if key_of(column) not in places:

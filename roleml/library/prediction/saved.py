@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,11 +19,13 @@ from roleml.library.data.common.options import NEW_DATA, OF_FILES, DataOptions
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read_configured
 from roleml.library.data.preparation import Preparation
+from roleml.library.data.tables.far_values import ColumnScales, column_scales
 from roleml.library.frameworks.stored_code import MissingCodeError
 from roleml.library.frameworks.table import ModelChoice, framework_of
 from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.elements import build_model
-from roleml.library.models.files import load_params, model_file, set_saved_params
+from roleml.library.models.files import load_params, model_file, read_params, set_saved_params
+from roleml.library.models.frozen import first_frozen_values
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.trees.forest import Forest
@@ -62,7 +64,10 @@ def predictor_description(
         if read:
             data = read_configured(given)
             found |= {"styles": styles} if (styles := data.preparation.styles) else {}
-            found |= {} if element["class"] == "trees" else {"test_checksum": data.test_checksum}
+            if element["class"] == "trees":  # they have no schema
+                found["column_scales"] = column_scales(data.schema.inputs)
+            else:
+                found["test_checksum"] = data.test_checksum
     if element["class"] == "trees":
         return {**found, "options": stored_data_options(given)}
     if read or (value_at(algorithm, "type") or algorithm) in tuple(ALGORITHMS):  # no import for a folder
@@ -119,6 +124,13 @@ def stored_data_options(given: Mapping[str, Any]) -> Config:
     return dict(as_plain(options))
 
 
+def stored_column_scales(description: Mapping[str, Any]) -> ColumnScales:
+    """Return the means and deviations of the columns on which a stored model was trained, where known."""
+    if "schema" in description:
+        return column_scales(Schema.of(description["schema"]).inputs)
+    return dict(description.get("column_scales", {}))
+
+
 def _described_model(element: Mapping[str, Any]) -> Config:
     model = ModelChoice.of_handwritten(element)
     return {"class": as_plain(model.wrapper), **model.framework.store(as_plain(model.arguments))}
@@ -157,7 +169,9 @@ def predictor_of(
     if description["model"]["class"] == "trees":
         if device is not None:
             raise _needless_device_error()
-        return Predictor(forest_in(folder / MODEL_FILE, saved | options, description.get("styles")), None)
+        forest = forest_in(folder / MODEL_FILE, saved | options, description.get("styles"))
+        forest.column_scales = stored_column_scales(description)
+        return Predictor(forest, None)
     if "transforms" not in options:
         refuse_own_transforms(saved.get("transforms"))
     preparation = _preparation(description, options)
@@ -171,8 +185,10 @@ def predictor_of(
     framework = framework_of(description["model"]["class"])
     # before the weights are loaded, since the run may have changed some of the frozen ones
     has_other_frozen = framework.has_other_frozen_weights(description["model"], model, found)
-    load_params(found, model_file(folder), complete=True)
-    if has_other_frozen:
+    frozen = first_frozen_values(found).keys()
+    saved_weights = read_params(model_file(folder))
+    set_saved_params(found, saved_weights, str(model_file(folder)), complete=True)
+    if has_other_frozen and _needs_frozen_checksum(description, frozen, saved_weights.keys()):
         raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
     outputs, whole = description.get("fingerprint"), _takes_whole_numbers(description)
     if outputs is not None and not matches(outputs, found, preparation, whole=whole):
@@ -185,6 +201,18 @@ def predictor_of(
         set_saved_params(found, dict(client_weights), "the client's file")
     is_partial = bool(description.get("partial")) and client_weights is None
     return Predictor(found, preparation, partial=is_partial, keeps_shares=keeps_shares)
+
+
+def _needs_frozen_checksum(description: Mapping[str, Any], frozen: Set[str], saved: Set[str]) -> bool:
+    """Return True if the checksum of the `frozen` weights must match, given the names of the `saved` ones.
+
+    The checksum is that of the module that the user gave the run, before `start_from` replaced any weights.
+    If that has replaced only some, the fingerprint checks the others.
+    """
+    if frozen <= saved:
+        return False
+    has_started_from_run = bool(value_at(description, "short_form", "federated", "start_from"))
+    return not (has_started_from_run and frozen & saved and description.get("fingerprint"))
 
 
 def _needless_device_error() -> Exception:

@@ -7,6 +7,7 @@ import logging
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import IO, Any
 
 import numpy as np
@@ -19,6 +20,7 @@ from roleml.library.data.common.reader_tools import Quoting, extra
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.reader_choice import open_source
 from roleml.library.data.splits.targets import positions
+from roleml.library.data.tables.far_values import ColumnScales
 from roleml.library.data.tables.formats import as_rows, with_index
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.models.arrays import as_labels
@@ -31,6 +33,9 @@ logger = logging.getLogger("roleml.models")
 
 class Forest:
     """Boosted trees. They take turns: with three outputs, the fourth tree belongs to the first output."""
+
+    #: the means and deviations of the training's columns, which only a simulation knows
+    column_scales: ColumnScales = MappingProxyType({})
 
     def __init__(self, problem: Problem | None = None, trees: Sequence[Tree] = ()) -> None:
         self.problem = problem or Problem({}, {}, "", [])
@@ -109,6 +114,7 @@ class Forest:
         rows = with_index(as_rows(rows), inputs)
         options = {**self.reading, "target": False, "test": 0, "validation": 0}
         styles = options.pop("schema", {}).get("styles", {})
+        options["schema"] = {"target": [self.problem.target]}  # so that a `.txt` file counts as a table
         given = {key_of(name): name for name in _column_names(rows, options)}
         names = {name: given[key_of(name)] for name in inputs if key_of(name) in given}
         if not names:
@@ -116,10 +122,10 @@ class Forest:
         for name in inputs.keys() - names.keys():
             warn_once(logger, f"the rows lack the column {name!r}, whose values count as missing")
         types = {own: inputs[name] for name, own in names.items()}
-        schema = {"styles": {own: styles[name] for name, own in names.items() if name in styles}}
-        source = open_source(rows, DataOptions.checked({**options, "types": types, "schema": schema}))
+        options["schema"]["styles"] = {own: styles[name] for name, own in names.items() if name in styles}
+        source = open_source(rows, DataOptions.checked({**options, "types": types}))
         assert isinstance(source, TableSource)
-        for note in source.prediction_warnings():
+        for note in (*source.prediction_warnings(), *source.far_value_warnings(self.column_scales)):
             warn_once(logger, note)
         columns = {name: source.table.values(own) for name, own in names.items()}
         for name in columns.keys() & self.problem.categories.keys():  # the training has joined spellings, too

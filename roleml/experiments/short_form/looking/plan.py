@@ -20,6 +20,7 @@ from roleml.experiments.short_form.earlier.resumed_run import continued_reading
 from roleml.experiments.short_form.earlier.sample_format import SampleFormat
 from roleml.experiments.short_form.earlier.start_from import EarlierModel
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
+from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, IN_STEPS, REBATCHED_PARTS
 from roleml.library.data.common.schema import Schema
@@ -28,6 +29,7 @@ from roleml.library.data.reader_choice import may_have_streams
 from roleml.library.frameworks.specimens import Specimens
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.files import model_file
+from roleml.library.prediction.saved import stored_column_scales
 from roleml.names import SHORT_NAMES
 from roleml.runs.run import Run
 from roleml.shared.errors import option_error
@@ -230,8 +232,11 @@ class Plan(PlanOptions):
     @property
     def warnings(self) -> list[str]:
         """The warnings about the saved model in `start_from`, such as columns that differ in the new data."""
-        if self.options.start_from is None or self.options.test_only or self.data is None:
+        if self.options.start_from is None or self.data is None:
             return []
+        if self.options.test_only:
+            stored = StoredModel.at(str(self.located(self.options.start_from)))
+            return self.data.source.far_value_warnings(stored_column_scales(stored.description))
         unfinished = []
         with suppress(CommandError):  # there is no run
             run = Run.read(model_file(self.located(self.options.start_from)).parent)

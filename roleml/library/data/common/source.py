@@ -267,6 +267,10 @@ class Source:
         """Return what a user must know if these are new samples, such as lines that get no prediction."""
         return []
 
+    def far_value_warnings(self, scales: Mapping[str, Sequence[float]]) -> list[str]:
+        """Return warnings about columns that lie far from a model's means and standard deviations."""
+        return []
+
     def held_out_caveats(self) -> list[Caveat]:
         """Return the caveats that apply if samples for validation or test come from those for training."""
         return []

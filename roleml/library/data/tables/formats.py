@@ -34,6 +34,7 @@ from roleml.library.data.tables.grid import (
 from roleml.library.data.tables.json_rows import Records, flatten_record, json_records
 from roleml.library.data.tables.values import TypedNumber
 from roleml.library.data.tables.workbook import sheet_rows
+from roleml.library.floors import floors
 
 _NUMBER_TYPES = (float, int, np.floating, np.integer, Decimal)
 
@@ -352,8 +353,8 @@ def _read_json(path: Path, options: ReadOptions) -> Grid:
 def _read_text_file(path: Path, options: ReadOptions) -> Grid:
     """Read a `.txt` or `.md` file as a table with the single column "text", and a row for each line.
 
-    Read it as CSV instead if `target` or `delimiter` is set, or if most lines have tabs, as in Excel's
-    "Unicode text".
+    Read it as CSV instead if `target` or `delimiter` is set, if most lines have tabs, as in Excel's
+    "Unicode text", or if a trained model needs its columns.
     """
     file = TextFile(path, options.encoding)
     with closing(file.lines()) as lines:
@@ -361,12 +362,29 @@ def _read_text_file(path: Path, options: ReadOptions) -> Grid:
     has_tabs = 2 * sum("\t" in line.strip() for line in first_lines) > len(first_lines)
     if options.target or options.delimiter or (has_tabs and options.task != "text"):
         return read_delimited(path, options)
+    if first_lines and _is_table_for_model(first_lines[0], options):
+        return read_delimited(path, options)
 
     def records() -> Records:
         """Yield `(line number, {"text": line})` for each non-blank line of the file."""
         return ((line, {"text": text}) for line, text in enumerate(file.lines(), 1) if text.strip())
 
     return _read_records(str(path), records)
+
+
+def _is_table_for_model(first_line: str, options: ReadOptions) -> bool:
+    """Return True if a trained model needs the columns of a text file, and not its lines."""
+    if floors().active:  # a submitted run must not turn a line of text into the names of columns
+        return False
+    schema = options.schema or {}
+    names = [*schema.get("target", ()), *(each["name"] for each in schema.get("inputs", ()))]
+    needed = set(map(key_of, names))
+    if not needed - {"text"}:
+        return False
+    if "text" not in {*needed, *map(key_of, options.rename or {})}:
+        return True
+    headings = {key_of(cell.strip().strip('"')) for cell in re.split("[,;|]", first_line)}
+    return "text" in headings and len(headings) > 1
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, name_of, some
 from roleml.library.data.image_files.image_source import ListedImages
 from roleml.library.data.splits.sample_hashes import hash_cells
+from roleml.library.data.tables.far_values import ColumnScales, far_value_warnings
 from roleml.library.data.tables.inputs import Encoder
 from roleml.library.data.tables.survey import Style
 from roleml.library.data.tables.table import Table
@@ -80,6 +81,9 @@ class TableSource(Source):
 
     def prediction_warnings(self) -> list[str]:
         return [note for grid in self.table.grids for note in grid.notes]
+
+    def far_value_warnings(self, scales: ColumnScales) -> list[str]:
+        return far_value_warnings(self.table, scales)
 
     def inputs_error(self, data_name: str) -> str | None:
         if self.inputs:
