@@ -36,7 +36,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -130,6 +130,9 @@ faults: $(VENV)/.dev broker ## test faults of processes, the broker and the netw
 	@rm -f .faults.jsonl
 	ROLEML_FAULTS=.faults.jsonl $(BIN)/python -m pytest tests/faults tests/hub/test_architectures.py $(ARGS)
 	$(BIN)/python tests/faults/table.py .faults.jsonl tests/faults/RESULTS.md
+
+histories: $(VENV)/.dev broker ## check the guarantees against seeded schedules of overlapping faults (two minutes), as in ARGS="0-99"
+	$(BIN)/python -m tests.faults.histories $(ARGS)
 
 # With a fixed threshold, glibc returns freed payloads to the system. So the soak measures the memory that is in use.
 soak: $(VENV)/.dev broker ## an hour of calls, events and restarts into tests/faults/RESULTS.md, or ARGS="--minutes 5"

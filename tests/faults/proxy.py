@@ -55,6 +55,10 @@ class Proxy:
         self._thread = threading.Thread(target=self._loop.run_forever, name="proxy", daemon=True)
         self._server: asyncio.Server | None = None
         self._writers: set[asyncio.StreamWriter] = set()
+        #: the actor's and the broker's end of each connection, oldest first
+        self._ends: list[tuple[asyncio.StreamWriter, asyncio.StreamWriter]] = []
+        #: the time for which an end stays open after the other one has closed
+        self._lingering_s: dict[asyncio.StreamWriter, float] = {}
         self._flowing = asyncio.Event()
         self._cut = False
 
@@ -77,6 +81,25 @@ class Proxy:
 
     def reset(self) -> None:
         self._do(self._reset())
+
+    def reset_one(self, index: int) -> None:
+        """Break one connection, if there is any: 0 is the oldest, and -1 the newest."""
+
+        def abort() -> None:
+            if self._ends:
+                self._ends[index][0].transport.abort()
+
+        self._loop.call_soon_threadsafe(abort)
+
+    def reset_unnoticed(self, seconds: float) -> None:
+        """Break all connections at the actor's end. The broker's end stays open for some time."""
+
+        def abort() -> None:
+            for actor_end, broker_end in self._ends:
+                self._lingering_s[broker_end] = seconds
+                actor_end.transport.abort()
+
+        self._loop.call_soon_threadsafe(abort)
 
     def refuse(self) -> None:
         self._do(self._refuse())
@@ -156,11 +179,13 @@ class Proxy:
             writer.transport.abort()
             return
         self._writers |= {writer, back}
+        self._ends.append((writer, back))
         try:
             await asyncio.sleep(self.round_trip_s)  # the handshake of TCP
             await asyncio.gather(self._pass(reader, back, self.up), self._pass(there, writer, self.down))
         finally:
             self._writers -= {writer, back}
+            self._ends.remove((writer, back))
 
     async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Direction) -> None:
         travelling = asyncio.Queue[tuple[float, bytes]](256)
@@ -197,6 +222,8 @@ class Proxy:
         while True:
             due_s, piece = await travelling.get()
             if not piece:
+                if writer in self._lingering_s:
+                    await asyncio.sleep(self._lingering_s.pop(writer))
                 writer.transport.abort()
                 return
             if due_s > self._loop.time():

@@ -1,0 +1,178 @@
+"""The course of a history: three actors start, suffer their faults, recover, and are inspected."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import shutil
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from tests.broker.fixtures import vhost_on
+from tests.broker.node import Node
+from tests.faults.histories import rules, workload
+from tests.faults.histories.history import History, actor_of
+from tests.faults.histories.machine import WORLD_LOG, Machine
+from tests.faults.histories.schedule import ACTORS, BROKER, Fault
+from tests.programs import ROOT
+
+START_TIMEOUT_S = 120
+#: longer than the two minutes after which a silent transfer fails
+CALLS_TIMEOUT_S = 150
+#: longer than the half minute in which a broken connection is noticed
+SETTLING_TIMEOUT_S = 45
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The input of a history. It fixes the workload and the faults, but not the timing."""
+
+    folder: Path
+    seed: int
+    faults: Sequence[Fault]
+    #: the folder with another version of RoleML, for some actors
+    packages: Mapping[str, str] = field(default_factory=dict)
+    #: a file with another class `Workload`, for some actors
+    workloads: Mapping[str, Path] = field(default_factory=dict)
+    settling_timeout_s: float = SETTLING_TIMEOUT_S
+
+
+def run_histories(broker: Node, plans: Sequence[Plan]) -> list[History]:
+    """Run histories concurrently, each in its own vhost. They need the same faults of the broker."""
+    (broker_faults,) = {tuple(fault for fault in plan.faults if fault.victim == BROKER) for plan in plans}
+    broker_is_back = threading.Event()
+    with contextlib.ExitStack() as stack:
+        worlds = [_World(plan, broker, stack) for plan in plans]
+        for world in worlds:
+            world.wait_for_start()
+        with ThreadPoolExecutor(len(worlds)) as pool:
+            running = [pool.submit(world.run, broker_is_back) for world in worlds]
+            try:
+                _disturb_broker(broker, broker_faults, worlds)
+            finally:
+                broker_is_back.set()
+            return [each.result() for each in running]
+
+
+def _disturb_broker(broker: Node, faults: Sequence[Fault], worlds: Sequence[_World]) -> None:
+    begin_s = time.monotonic()
+    for fault in faults:
+        time.sleep(max(0, begin_s + fault.start_s - time.monotonic()))
+        for world in worlds:
+            world.record("fault", process=BROKER, kind=fault.kind, victim=BROKER, seconds=fault.seconds)
+        if fault.kind == "alarm":
+            broker.raise_alarm()
+            time.sleep(fault.seconds)
+            broker.clear_alarms()
+            continue
+        if fault.kind == "crash":
+            broker.kill()
+        else:
+            broker.terminate()
+        time.sleep(fault.seconds)
+        broker.start()
+
+
+class _World:
+    """The actors of one history. They end when the `stack` is closed."""
+
+    def __init__(self, plan: Plan, broker: Node, stack: contextlib.ExitStack) -> None:
+        self._plan = plan
+        self._broker = broker
+        self._vhost = stack.enter_context(vhost_on(broker))
+        _write_application(plan)
+        self._machines = {}
+        for actor in ACTORS:
+            machine = Machine(actor, plan.folder, {"PYTHONPATH": plan.packages.get(actor, str(ROOT))})
+            self._machines[actor] = stack.enter_context(machine.running(broker, self._vhost))
+
+    def record(self, what: str, **facts: object) -> None:
+        workload.append_entry(self._plan.folder / WORLD_LOG, what, **facts)
+
+    def wait_for_start(self) -> None:
+        def are_all_up(history: History) -> bool:
+            return all(map(history.processes_of, ACTORS))
+
+        if not self._wait_until(are_all_up, START_TIMEOUT_S):
+            raise TimeoutError(f"the actors have not started; their logs are in {self._plan.folder}")
+
+    def run(self, broker_is_back: threading.Event) -> History:
+        plan = self._plan
+        nodes = 1 + len(self._broker.others)
+        self.record("begin", seed=plan.seed, faults=list(map(str, plan.faults)), nodes=nodes)
+
+        # 1. The faults, under load.
+        (plan.folder / workload.BUSY).touch()
+        faults = [fault for fault in plan.faults if fault.victim != BROKER]
+        with ThreadPoolExecutor(len(faults) + 1) as pool:
+            list(pool.map(self._inject, faults))
+        broker_is_back.wait()
+
+        # 2. The load goes on until each actor has answered each other one.
+        healed_time = time.time()
+        self._wait_until(lambda history: _have_all_answered(history, since=healed_time), CALLS_TIMEOUT_S)
+        (plan.folder / workload.QUIET).touch()
+        self._wait_until(_have_all_calls_ended, CALLS_TIMEOUT_S)
+
+        # 3. Last events show that the subscriptions live. Warnings and clean-ups may still be under way.
+        (plan.folder / workload.SETTLED).touch()
+        if not self._wait_until(self._is_flawless, plan.settling_timeout_s):
+            for machine in self._machines.values():
+                machine.log_stacks()
+        return History.read(plan.folder)
+
+    def _inject(self, fault: Fault) -> None:
+        time.sleep(fault.start_s)
+        self._machines[fault.victim].suffer(fault)
+
+    def _wait_until(self, condition: Callable[[History], bool], timeout_s: float) -> bool:
+        deadline_s = time.monotonic() + timeout_s
+        while time.monotonic() < deadline_s:
+            time.sleep(2)
+            if condition(History.read(self._plan.folder)):
+                return True
+        return False
+
+    def _is_flawless(self, _: History) -> bool:
+        """Inspect the actors and their queues, and return True if the history then breaks no rule."""
+        backlogs = {
+            queue["name"]: queue["messages_ready"] + queue["messages_unacknowledged"]
+            for queue in self._broker.list_queues(self._vhost)
+            if "@wills" not in queue["name"] and "@dead" not in queue["name"]
+        }
+        for actor, machine in self._machines.items():
+            machine.inspect({name: size for name, size in backlogs.items() if size and f".{actor}." in name})
+        return not any(finding.is_violation for finding in rules.check(History.read(self._plan.folder)))
+
+
+def _write_application(plan: Plan) -> None:
+    plan.folder.mkdir(parents=True)
+    for file in (workload.__file__, *plan.workloads.values()):
+        shutil.copy(file, plan.folder)
+    profiles = []
+    for actor in ACTORS:
+        peers = [peer for peer in ACTORS if peer != actor]
+        module = plan.workloads[actor].stem if actor in plan.workloads else "workload"
+        role = {"class": f"{module}.Workload", "options": {"seed": plan.seed, "peers": peers}}
+        relationships = {"peer": [f"{peer}/node" for peer in peers]}
+        profiles.append({"name": actor, "roles": {"node": role}, "relationships": relationships})
+    (plan.folder / "app.json").write_text(json.dumps({"profiles": profiles}))
+
+
+def _have_all_answered(history: History, since: float) -> bool:
+    """Return True if each actor has got a result from each other one, for a call after this time."""
+    pairs = {
+        (actor_of(call.request.process), call.request.callee)
+        for call in history.calls
+        if call.request.time > since and any(not end.error for end in call.ends)
+    }
+    return pairs == set(itertools.permutations(ACTORS, 2))
+
+
+def _have_all_calls_ended(history: History) -> bool:
+    return not any(finding.is_violation for finding in rules.check_calls_end(history))
