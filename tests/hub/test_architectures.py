@@ -25,6 +25,7 @@ from roleml.library.architectures import active_peer
 from roleml.library.updates.sender import Sender
 from roleml.runs.account.stored import StoredAccount
 from roleml.runs.compare.recorded_run import read_run
+from roleml.runs.reading.reader import Reader
 from roleml.runs.run import Run
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
@@ -114,6 +115,19 @@ def test_aggregators_get_the_devices_with_their_label_and_the_others_say_why_the
     assert list(run.details["hub"]["devices"]) == ["east-1", "west-1"]
     assert "east-2: it is in no group of the run's 'aggregators'" in watched
     assert run.result["clients.test_accuracy"] > 0.9
+
+
+def test_a_run_that_waits_for_no_lost_site_starts_without_one(world: World) -> None:
+    run = study(wait_for_lost=False, deadline_s=60)
+    run["fleet"] |= {"wait_s": 3600, "at_least": 2}
+    number = world.submit(write(world.folder / "study.yaml", run), signed=False)
+    world.until(lambda: world.processes("west-1", number))
+    world.kill("west-1", *world.processes("west-1", number))
+    world.end("west-1")
+    view = world.ended(number)
+    world.start_all("west-1")
+    assert view.state == "finished"
+    assert Reader(world.result(number)).read().result.contributions["east-1"] == 2
 
 
 if LONG:  # each takes a minute, so only `make faults` has them

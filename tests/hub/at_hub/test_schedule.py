@@ -278,6 +278,46 @@ def test_no_run_begins_with_only_the_first_devices_that_are_back_after_an_outage
     assert fleet.after(RETURN_S) == ["running"]
 
 
+def test_sites_that_keep_leaving_delay_a_run_only_once(fleet: Fleet) -> None:
+    shaky = [f"pi{number}" for number in range(10)]
+    fleet.told |= dict.fromkeys(shaky, CheckIn())
+    fleet.after()
+    ticket = fleet.add(at_least=2)
+    for name in shaky:
+        fleet.leave(name)
+        if fleet.after(RETURN_S / 3) == ["running"]:
+            break
+    assert ticket.began == RETURN_S / 3 + RETURN_S
+
+
+def test_the_wait_for_another_run_does_not_use_up_the_grace(fleet: Fleet) -> None:
+    first = fleet.add(devices="lab1")
+    second = fleet.add()
+    assert fleet.after() == fleet.after(100) == ["running", "queued"]
+    fleet.leave("lab2")
+    fleet.tell(HUB, parts={first.token: Activity("finished")})
+    assert (fleet.after(1), second.reason) == (["finished", "queued"], "lab2 has just left, and may return")
+
+
+@pytest.mark.parametrize(
+    ("server", "waits"),
+    [
+        (Activity("starting", skips_lost_sites=True), False),
+        (Activity("starting"), True),
+        (Activity("running", skips_lost_sites=True), True),  # its rounds go on, and it need not restart
+    ],
+)
+def test_a_start_waits_briefly_for_a_lost_site_if_no_round_would(fleet: Fleet, server, waits: bool) -> None:
+    ticket = fleet.add(at_least=2)
+    fleet.after()
+    fleet.tell(HUB, parts={ticket.token: server})
+    fleet.leave("lab1")
+    fleet.after(RETURN_S)
+    assert ticket.waits
+    fleet.after(1)
+    assert (ticket.waits, fleet.orders(HUB).runs[0].given_up) == (waits, [] if waits else ["lab1"])
+
+
 def test_an_outage_of_the_broker_does_not_count_against_a_user(fleet: Fleet) -> None:
     fleet.add(unattended_s=10)
     fleet.attended["alice"] = 0
