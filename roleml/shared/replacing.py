@@ -57,8 +57,7 @@ def replacing(
             _move(other, Path(file).with_name(other.name))
         _rename(draft, target)
         if durable:
-            with suppress(OSError):  # not every system can open a folder
-                _sync(target.parent)
+            sync_folder(target.parent)
     except OSError as error:
         if error.errno is not None and str(error.filename or draft) in (str(draft), str(hidden)):
             raise OSError(error.errno, error.strerror, os.fspath(file)) from error
@@ -72,6 +71,19 @@ def replace_text(file: str | os.PathLike[str], text: str, *, durable: bool = Tru
     """Replace a file by a text in UTF-8, as `replacing` does."""
     with replacing(file, durable=durable) as draft:
         draft.write_text(text, encoding="utf-8", errors="backslashreplace")
+
+
+def replace_secret(file: str | os.PathLike[str], content: bytes) -> None:
+    """Replace a file, as `replacing` does, by one that only its owner can read."""
+    with replacing(file) as draft:
+        draft.chmod(0o600)
+        draft.write_bytes(content)
+
+
+def sync_folder(folder: Path) -> None:
+    """Force the names in a folder to the disk, so that a power cut does not undo a new file."""
+    with suppress(OSError):  # not every system can open a folder
+        _sync(folder)
 
 
 def _can_be_replaced(file: str | os.PathLike[str], folder: Path) -> bool:

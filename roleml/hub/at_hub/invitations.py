@@ -5,7 +5,6 @@ A site's invitation is a file of `DeviceSettings`. A user's has only the keys fo
 
 from __future__ import annotations
 
-import os
 import re
 import textwrap
 from collections.abc import Mapping
@@ -20,7 +19,7 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.site_rules.rules import IDENTIFIERS, SAFE_RULES
 from roleml.hub.site_rules.settings import DEVICE_FILE
 from roleml.shared.collections.nested import value_at
-from roleml.shared.replacing import replacing
+from roleml.shared.replacing import replace_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, load_yaml
@@ -154,7 +153,5 @@ def _yaml_entry(key: str, value: Any) -> str:
 
 def _write_private_file(file: Path, text: str) -> Path:
     """Replace a file by one that only its owner can read, and return its path."""
-    with replacing(file) as draft:
-        os.chmod(draft, 0o600)
-        draft.write_text(text, encoding="utf-8")
+    replace_secret(file, text.encode())
     return file

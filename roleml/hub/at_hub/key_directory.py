@@ -62,6 +62,11 @@ class KeyDirectory:
                 if not KEY_LINE.fullmatch(f"format:{stored.get('format')}"):  # a site may have that name
                     stored = checked_content(stored, self._file)
                 self._keys = from_mapping(dict[str, str], stored)
-            except (OSError, ValueError, TypeError):  # each site names its key again
+            except FileNotFoundError:
+                self._keys = {}
+            except (OSError, ValueError, TypeError) as error:
+                logger.warning(
+                    "%s cannot be read, so each site must name its key again: %s", self._file, error
+                )
                 self._keys = {}
         return self._keys

@@ -183,7 +183,9 @@ def stand_by(
     if not parts.paused():
         require_writable(folder)
         if record is not None:
-            record.file.touch()  # the owner's commands find the site by it
+            for warning in record.lost_files():
+                logger.warning("%s", warning)
+            record.create()  # the owner's commands find the site by it
 
     def connect() -> BaseActor:
         """Make an actor without a native role, so that nobody can deploy to it, or read its log."""

@@ -23,6 +23,7 @@ from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import abbreviate_names
 from roleml.shared.forks import close_in_forks
 from roleml.shared.posix import require_posix
+from roleml.shared.replacing import sync_folder
 
 #: Events at the start of a hub: some events of a run are missing; and nothing can tell whether any are.
 GAP = "gap"
@@ -81,6 +82,12 @@ class Record:
         self._lock = threading.RLock()
         self._reset()
 
+    def create(self) -> None:
+        """Make the file unless it exists, and return when it is on the disk."""
+        if not self.file.exists():
+            self.file.touch()
+            sync_folder(self.file.parent)
+
     def lines(self) -> list[Line]:
         with self._up_to_date():
             return list(self._lines)
@@ -95,6 +102,7 @@ class Record:
         require_posix("writing the record of a hub or site")
         import fcntl  # a user on Windows imports this module too
 
+        self.create()
         with self._lock, self.file.open("a+b") as file:
             close_in_forks(file)
             fcntl.flock(file, fcntl.LOCK_EX)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.core.context import check_name
+from roleml.shared.replacing import replace_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
@@ -45,8 +46,7 @@ def public_key(folder: Path, user: str) -> str:
         )
     if not file.exists():
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            stream.write(f"{os.urandom(32).hex()}\n".encode())  # RFC 8032, 5.1.5
+        replace_secret(file, f"{os.urandom(32).hex()}\n".encode())  # RFC 8032, 5.1.5
     return _private_key(file).public_key().public_bytes_raw().hex()
 
 

@@ -159,6 +159,30 @@ def _read_if_present(file: Path) -> str:
         return ""
 
 
+def _provide_own_key(folder: Path, name: str) -> None:
+    """Make a site's key if it has none, and list it among the public keys. An existing key always stays.
+
+    Raises:
+        OSError, ValueError: the folder cannot be written, or a file in it is damaged.
+    """
+    from roleml.library.secure.identity import public_key_of, read_public, write_keys, write_public
+
+    file = folder / f"{name}.key"
+    accepted = read_public(folder) if (folder / _PUBLIC).exists() else {}
+    if not file.exists():
+        write_keys(folder, [name], rotate=[name])
+        if name in accepted:
+            logger.warning("%s was missing, so this site has a new key, which the others must accept", file)
+        else:
+            logger.info("made the signing key %s, which stays on this machine", file)
+    elif name not in accepted:  # as after a power cut between the two files
+        if (folder / _MET).exists():
+            logger.warning(
+                "%s has lost keys, so those of the other sites need your consent", folder / _PUBLIC
+            )
+        write_public(folder, {**accepted, name: public_key_of(file)})
+
+
 class Keyring:
     """A site's folder for `ROLEML_KEYS`: its own key, and the public keys that it has accepted.
 
@@ -187,16 +211,12 @@ class Keyring:
         if {**os.environ, **settings.environment}.get(KEYS):
             raise CommandError(f"with 'sites', a site makes its own key; remove 'sites', or unset {KEYS}")
         require_cryptography("signing keys")
-        from roleml.library.secure.identity import read_identity, read_public, write_keys
+        from roleml.library.secure.identity import read_identity, read_public
 
         name = str(settings.name)
         folder = self._folder = settings.own_folder / OWN_KEYS
         try:
-            without_private_key = []
-            if not (folder / f"{name}.key").exists():
-                without_private_key.append(name)
-            if write_keys(folder, [name], rotate=without_private_key):
-                logger.info("made the signing key %s, which stays on this machine", folder / f"{name}.key")
+            _provide_own_key(folder, name)
             read_identity(folder, name)
         except ValueError as error:
             raise CommandError(

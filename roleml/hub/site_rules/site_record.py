@@ -23,7 +23,7 @@ from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
-from roleml.hub.site_rules.budget import Ledger
+from roleml.hub.site_rules.budget import LEDGER, Ledger
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.replacing import replace_text
@@ -137,6 +137,18 @@ class SiteRecord(Record):
         with suppress(OSError):
             faults.append((self.folder / _LOCKOUT).read_text(encoding="utf-8", errors="replace"))
         return faults
+
+    def lost_files(self) -> list[str]:
+        """Return a warning for the audit log and for the ledger, if other files show that one was lost."""
+        warnings = []
+        if not self.lines() and any((self.folder / "submitted").glob("*")):
+            warnings.append(f"{self.file} lacks this site's earlier runs; restore it from a backup")
+        if not (self.folder / LEDGER).exists() and any(run.epsilon for run in self.runs()):
+            warnings.append(
+                f"{self.folder / LEDGER} is missing, so the privacy budget forgets what earlier runs have "
+                "spent; restore it from a backup"
+            )
+        return warnings
 
     def show_lockout(self, text: str) -> None:
         """Tell the owner's commands why the broker refuses the site's login. An empty text ends that."""

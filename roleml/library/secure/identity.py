@@ -5,7 +5,6 @@ A folder has a file `ACTOR.key` for each actor of its machine, and the public ke
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
+from roleml.shared.replacing import replace_secret, replace_text
 from roleml.shared.text_files import read_text
 
 PUBLIC = "public.txt"
@@ -80,18 +80,19 @@ def write_keys(
         (folder / f"{actor}.key").unlink(missing_ok=True)
     for actor in new:
         private = Ed25519PrivateKey.generate().private_bytes_raw()
-        descriptor = os.open(folder / f"{actor}.key", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
-            file.write(f"{private.hex()}\n")
+        replace_secret(folder / f"{actor}.key", f"{private.hex()}\n".encode())
         trusted[actor] = _public(private)
     write_public(folder, trusted)
     return new
 
 
 def write_public(folder: Path, trusted: Mapping[str, bytes]) -> None:
-    draft = folder / f".{PUBLIC}"
-    draft.write_text("".join(f"{actor}:{key.hex()}\n" for actor, key in trusted.items()), encoding="utf-8")
-    draft.replace(folder / PUBLIC)
+    replace_text(folder / PUBLIC, "".join(f"{actor}:{key.hex()}\n" for actor, key in trusted.items()))
+
+
+def public_key_of(file: Path) -> bytes:
+    """Return the public half of the private key in a file. Raises OSError, or ValueError if it is damaged."""
+    return _public(_key(read_text(file), file))
 
 
 def read_public(folder: Path) -> dict[str, bytes]:

@@ -236,3 +236,17 @@ def test_the_owner_is_not_asked_about_code_that_she_could_only_read_in_part(devi
     with pytest.raises(FileExistsError):
         device.verdict(QUEUED, sent, replace(USE, signed=True, code_digest="abc"), asks=True)
     assert [run.id for run in device.runs()] == ["3"]
+
+
+def test_a_site_notices_a_lost_ledger_or_audit_log(tmp_path: Path) -> None:
+    record = SiteRecord(tmp_path / "new")
+    record.folder.mkdir()
+    assert record.lost_files() == []
+    record.verdict(RUNNING, SENT, USE, asks=False)
+    Ledger(record.folder).store(SENT.digest, Charge({"patients": "/patients.csv"}, 2.5))
+    record.count(RUNNING, 100)
+    assert record.lost_files() == []
+    for name in ("budget.json", "site-record.jsonl"):
+        (record.folder / name).unlink()
+        (warning,) = record.lost_files()
+        assert name in warning

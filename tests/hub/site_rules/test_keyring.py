@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 import re
 import shutil
 from dataclasses import replace
@@ -121,6 +122,32 @@ def test_a_device_takes_neither_its_own_key_nor_a_malformed_one_from_the_hub(sit
     offer = {"north": "0" * 64, "south": before["south"].hex(), "x:y\nwest": "1" * 64, "east": "zz"}
     sites.rings["north"].update(sites.settings("north", accept_keys=fingerprint(offer)), offer)
     assert (sites.accepted("north"), sites.rings["north"].refusal(offer)) == (before, "")
+
+
+def test_a_new_key_is_on_the_disk_before_it_is_named(sites: Sites, monkeypatch) -> None:
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.add(os.fstat(descriptor).st_ino))
+    Keyring().open(sites.settings("west"))
+    folder = sites.folder / "west/keys"
+    assert {path.stat().st_ino for path in (folder, folder / "west.key", folder / "public.txt")} <= synced
+    assert (folder / "west.key").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_site_keeps_its_key_if_the_public_keys_are_lost(sites: Sites, caplog) -> None:
+    before = sites.accepted("north")
+    (sites.folder / "north/keys/public.txt").write_text("")
+    Keyring().open(sites.settings("north"))
+    assert sites.accepted("north") == {"north": before["north"]}
+    assert "has lost keys" in caplog.text
+
+
+def test_a_lost_key_and_a_damaged_directory_get_warnings(sites: Sites, caplog) -> None:
+    (sites.folder / "north/keys/north.key").unlink()
+    (sites.folder / "keys.json").write_text("")
+    caplog.clear()
+    Keyring().open(sites.settings("north"))
+    KeyDirectory(sites.folder / "keys.json").load()
+    assert [record.levelname for record in caplog.records] == ["WARNING", "WARNING"]
 
 
 def test_keys_that_cannot_be_used_end_the_start(sites: Sites) -> None:

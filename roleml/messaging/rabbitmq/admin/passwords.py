@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from roleml.shared.replacing import replace_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
 
@@ -40,14 +39,6 @@ def write_passwords(file: Path, passwords: Mapping[str, str]) -> None:
     """
     text = "".join(f"{user}:{password}\n" for user, password in passwords.items())
     try:
-        # mkstemp makes files of mode 0600
-        descriptor, name = tempfile.mkstemp(prefix=f".{file.name}.", dir=file.parent)
-        try:
-            with os.fdopen(descriptor, "w", encoding="utf-8") as out:
-                out.write(text)
-            os.replace(name, file)
-        except BaseException:
-            os.unlink(name)
-            raise
+        replace_secret(file, text.encode())
     except OSError as e:
         raise CommandError(f"cannot write --users {file}: {e.strerror}") from e

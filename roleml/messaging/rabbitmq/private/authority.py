@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, CERTIFICATE_KEY
-from roleml.shared.replacing import replacing
+from roleml.shared.replacing import replace_secret
 from roleml.shared.usage import CommandError
 
 #: Each invitation has a copy of the authority, so the authority must last as long as any study.
@@ -56,7 +56,7 @@ def issue_certificate(folder: Path, hosts: Sequence[str]) -> datetime:
         )
         .sign(signer, hashes.SHA256())
     )
-    _write_private_file(folder / CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
+    replace_secret(folder / CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
     return min(certificate.not_valid_after_utc, authority.not_valid_after_utc)
 
 
@@ -80,7 +80,7 @@ def _create_authority(folder: Path) -> None:
         .add_extension(usage, critical=True)
         .sign(key, hashes.SHA256())
     )
-    _write_private_file(folder / AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
+    replace_secret(folder / AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
 
 
 def _unsigned_certificate(
@@ -115,7 +115,7 @@ def _create_key(file: Path) -> ec.EllipticCurvePrivateKey:
     pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    _write_private_file(file, pem)
+    replace_secret(file, pem)
     return key
 
 
@@ -124,9 +124,3 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise TypeError(f"{file} is not an elliptic-curve key")
     return key
-
-
-def _write_private_file(file: Path, content: bytes) -> None:
-    with replacing(file) as draft:
-        draft.chmod(0o600)
-        draft.write_bytes(content)

@@ -27,6 +27,7 @@ from roleml.messaging.rabbitmq.private.server import Server
 from roleml.shared.children import Child, Children, is_running
 from roleml.shared.errors import RoleMLError
 from roleml.shared.posix import require_posix
+from roleml.shared.replacing import replace_secret
 
 __all__ = [
     "ADMIN",
@@ -137,8 +138,7 @@ class PrivateBroker:
         file = self.folder / "password"
         if not file.exists():
             self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            file.touch(0o600)
-            file.write_text(new_password())
+            replace_secret(file, new_password().encode())
         return file.read_text().strip()
 
     def start(
