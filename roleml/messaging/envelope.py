@@ -72,7 +72,7 @@ class Envelope(NamedTuple):
     answer. ``sequence`` counts the messages of one event channel, from 1. ``seal`` is the signature of a
     message that needs one. ``trace`` is the ``traceparent`` of W3C Trace Context, if calls are traced.
     ``key`` is the caller's name for a task: tasks with the same caller, target, channel and key are one.
-    ``note`` is for accounting.
+    ``note`` is for accounting. ``incarnation`` names the sending process in a ``CONTROL`` and its answer.
 
     In an answer, ``sequence`` is a process mark, by which the caller notices a restart, or 0 for none.
     Its ``key`` is the remark of a `Remarked` value.
@@ -89,6 +89,7 @@ class Envelope(NamedTuple):
     trace: str = ""
     key: str = ""
     note: Note | None = None
+    incarnation: str = ""
 
     @property
     def where(self) -> str:

@@ -29,7 +29,7 @@ from roleml.messaging.exceptions import (
     MsgConnectionError,
 )
 from roleml.messaging.filters import Stamps
-from roleml.messaging.presence import WatchedActors
+from roleml.messaging.presence import End, Incarnation, Peers
 from roleml.messaging.requests import Pending, Requests
 from roleml.messaging.server import Request, Server
 from roleml.messaging.signing import Seals, SigningCodec
@@ -77,15 +77,15 @@ class Mailbox:
         self.stats = MessageStats()
         self._pool = pool
         self._codec = SigningCodec(codec, seals)
-        self._requests = Requests()
-        self.account = Account(self.name, self._requests.life, reveals_times=transport.reveals_times)
+        self._requests = Requests(transport.incarnation)
+        self.account = Account(self.name, transport.incarnation, reveals_times=transport.reveals_times)
         #: the handlers for requests, with what surrounds them
         self.server = Server(transport, self._codec, self.stats, self.executor, self.account)
-        self._watched = WatchedActors(transport)
+        self._peers = Peers(transport, self._check_superseded)
         self._needs: list[Callable[[str], bool]] = []
         self._on_event: Callable[[Envelope, Callable[[], Any]], None] = lambda envelope, decode: None
         self._on_presence: list[Callable[[str, Presence], None]] = []
-        self._on_down: Callable[[str], None] | None = None
+        self._on_end: Callable[[str], None] | None = None
 
     # what the actor plugs in before start, besides the handlers of `server`
 
@@ -104,9 +104,12 @@ class Mailbox:
         """
         self._on_presence.append(handler)
 
-    def on_down(self, handler: Callable[[str], None]) -> None:
-        """Call ``handler(actor)`` if a watched actor is down, before its next message. It must not block."""
-        self._on_down = handler
+    def on_end(self, handler: Callable[[str], None]) -> None:
+        """Call ``handler(actor)`` when an incarnation of an actor has ended. A successor may be running.
+
+        It is called like the handlers of `on_presence`, and in order with them.
+        """
+        self._on_end = handler
 
     # the life of the actor
 
@@ -132,8 +135,8 @@ class Mailbox:
         if not self.transport.works_in_forks:
             self.transport = ForkedTransport(self.name)
             self.transport.start(self)
-            self._watched = WatchedActors(self.transport)
-        renew_locks(self, self.stats, self.account, self._watched)
+            self._peers = Peers(self.transport, self._check_superseded)
+        renew_locks(self, self.stats, self.account, self._peers)
         self.executor.reset_after_fork()
         self.server.reset_after_fork(self.transport)
         self._requests.reset_after_fork(f"a forked process gets no answers to its parent's calls; {REMEDY}")
@@ -236,9 +239,12 @@ class Mailbox:
         with self._traced(kind, source, targets, channel) as trace:
             return self._send_request(kind, source, targets, channel, content, trace, key)
 
-    def tell(self, source: Address, target: Address, channel: str, content: Any) -> None:
+    def tell(self, source: Address, target: Address, channel: str, content: Any, key: str = "") -> None:
         """Send a ``CONTROL`` that needs no answer. If the actor is absent, that is only logged."""
-        self._send([Envelope(Kind.CONTROL, "", source, target, channel)], self._codec.encode(content))
+        self._send_control(Envelope(Kind.CONTROL, "", source, target, channel, key=key), content)
+
+    def _send_control(self, envelope: Envelope, content: Any) -> None:
+        self._send([envelope._replace(incarnation=self.transport.incarnation)], self._codec.encode(content))
 
     def publish(
         self,
@@ -303,14 +309,17 @@ class Mailbox:
         if body is not None and (self.account.is_active or current_purpose.get()):
             self._begin_calls(remote, 0 if kind is Kind.CONTROL else sent_bytes(content, body), trace)
         envelopes = []
+        sender = self.transport.incarnation if kind is Kind.CONTROL else ""
         try:
             self._requests.add(pendings)
             for pending in remote:
-                if pending.target[0] not in self._watched.actors:
-                    self._watched.watch(pending.target[0])
+                peer = self._peers.actors.get(pending.target[0])
+                if peer is None or not peer.is_watched:
+                    self._peers.watch(pending.target[0])
                 note = None if pending.call is None else pending.call.request
+                target = pending.target
                 envelopes.append(
-                    Envelope(kind, pending.id, source, pending.target, channel, 0, None, "", trace, key, note)
+                    Envelope(kind, pending.id, source, target, channel, 0, None, "", trace, key, note, sender)
                 )
         except MsgConnectionError:
             for pending in pendings:
@@ -472,21 +481,40 @@ class Mailbox:
 
     def watch(self, actor: str) -> None:
         """Follow the presence of an actor. Raises ``MsgConnectionError`` if the broker refuses."""
-        self._watched.watch(actor)
+        self._peers.watch(actor)
+
+    def watch_subscriber(self, request: Request) -> Incarnation:
+        """Watch the sender of a subscription, and return its incarnation. Raises like :meth:`watch`."""
+        actor = request.source[0]
+        sender = self._peers.watch_subscriber(actor, request.incarnation)
+        if self.transport.connects_processes:  # otherwise, the answer to a process that has ended is returned
+            self._confirm(actor)
+        return sender
+
+    def _confirm(self, actor: str) -> None:
+        """Check that a subscriber is still running, if its end may have gone unnoticed."""
+        if self._peers.needs_confirmation(actor):
+            self.probe(actor)
+
+    def probe(self, actor: str) -> Pending:
+        """Send a control without an effect. The answer names the actor's incarnation, unless it is down."""
+        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [(actor, "")], IN_SERVICE, [])
+        return pending
+
+    def is_down(self, actor: str) -> bool:
+        """Return True if the latest news of a watched actor is that it is down."""
+        peer = self._peers.actors.get(actor)
+        return peer is not None and peer.is_down
 
     def unwatch(self, actor: str) -> None:
         """Stop following an actor that is down, unless it is still needed."""
-        self._watched.unwatch(actor, self._is_needed)
-        if actor not in self._watched.actors:
+        self._peers.unwatch(actor, self._is_needed)
+        if actor not in self._peers.actors:
             self.account.forget_presence(actor)
 
     def watched_while(self, needs: Callable[[str], bool]) -> None:
         """Let `unwatch` ignore actors for which ``needs(actor)`` is true."""
         self._needs.append(needs)
-
-    def is_silent_since_down(self, actor: str) -> bool:
-        """Return True if a watched actor went down, and no ``CONTROL`` has arrived from it since."""
-        return actor in self._watched.silent
 
     def _is_needed(self, actor: str) -> bool:
         called = any(pending.target[0] == actor for pending in self.unanswered)
@@ -510,7 +538,7 @@ class Mailbox:
             self._pool.submit(self._cancel_called)
         else:
             if kind is Kind.CONTROL:
-                self._watched.record_control(envelope.source[0])
+                self._peers.record_sender(envelope.source[0], envelope.incarnation, is_answer=False)
             self.server.deliver(envelope, body)
 
     def returned(self, envelope: Envelope, absence: Absence) -> None:
@@ -524,6 +552,8 @@ class Mailbox:
                 "%s %s for %s was dropped: %s",
                 envelope.kind.value, envelope.channel, "/".join(envelope.target).rstrip("/"), absence.value,
             )  # fmt: skip
+            if answer and absence is Absence.NO_ACTOR and not self.transport.connects_processes:
+                self._notice_missed_stop(envelope)
             return
         self._abandon(pending, delivered=False, lost=True)
         reason = absence.value
@@ -531,6 +561,13 @@ class Mailbox:
             reason = _NOT_IN_THIS_PROCESS
         error = MsgConnectionError(f"cannot reach {pending}: {reason}")
         self._run_later(pending.fail(with_remark(error, absence.value)))
+
+    def _notice_missed_stop(self, answer: Envelope) -> None:
+        """Count a subscriber as down whose answer was returned. It has stopped before it was watched."""
+        peer = self._peers.actors.get(answer.target[0])
+        caller = None if peer is None else peer.current
+        if caller and caller.has_subscribed and caller.end is None and answer.id.startswith(caller.id):
+            self.presence(answer.target[0], Presence.DOWN)
 
     def kept(self, envelope: Envelope) -> None:
         self._requests.keep(envelope.id)
@@ -540,28 +577,48 @@ class Mailbox:
         if state is Presence.DISCONNECTED:
             state = Presence.DOWN
             keeps_tasks = True
-        self._watched.record(actor, state)
+        self._peers.record_presence(actor, state)
         self.account.record_presence(actor, is_down=state is Presence.DOWN)
         if state is Presence.DOWN:
-            if self._on_down is not None:
-                self._on_down(actor)
             kept = Kind.TASK if keeps_tasks else None
             self._fail_all(
                 lambda pending: pending.target[0] == actor and pending.kind is not kept,
                 f"actor {actor} left before {{pending}} answered",
             )
 
-        def tell(_: Started) -> None:
+        def tell() -> None:
             for handler in self._on_presence:
                 handler(actor, state)
+            if state is Presence.REPLACED:
+                self._confirm(actor)
 
-        self.executor.submit(("presence", actor), tell)
+        self.in_order_with_news(actor, tell)
+
+    def ended(self, actor: str, incarnation: str, *, is_complete: bool) -> None:
+        self._peers.record_end(actor, incarnation, End.STOPPED if is_complete else End.LOST)
+        self._report_end(actor)
+
+    def _check_superseded(self, actor: str, was_wrong: bool) -> None:
+        """Find out which of two incarnations is running, since a late message may be from the older one."""
+        self._report_end(actor)
+        if was_wrong:  # its subscriptions have ended here, and it renews them at this announcement
+            self._pool.submit(partial(self.transport.announce, Presence.READY))
+        else:
+            self._pool.submit(partial(self.probe, actor))
+
+    def _report_end(self, actor: str) -> None:
+        if self._on_end is not None:
+            self.in_order_with_news(actor, partial(self._on_end, actor))
+
+    def in_order_with_news(self, actor: str, work: Callable[[], None]) -> None:
+        """Run `work` in the pool, after the handlers for the earlier news of an actor. It may block."""
+        self.executor.submit(("presence", actor), lambda _: work())
 
     def _ask_why(self, request: Envelope) -> None:
         """Ask the target's actor why it did not take a request. Its answer ends the request."""
         envelope = Envelope(Kind.CONTROL, request.id, request.source, (request.target[0], ""), EXPLAIN)
         content = (request.kind.value, request.target[1], request.channel)
-        self._send([envelope], self._codec.encode(content))
+        self._send_control(envelope, content)
 
     def _take_answer(self, envelope: Envelope, body: Body) -> None:
         pending = self._requests.answered(envelope)
@@ -584,6 +641,9 @@ class Mailbox:
             )
         elif envelope.answer is Answer.VALUE:
             pending.remark = envelope.key
+            if pending.kind is Kind.CONTROL:
+                actor, incarnation = envelope.source[0], envelope.incarnation
+                pending.callee = self._peers.record_sender(actor, incarnation, is_answer=True)
             callbacks = pending.succeed(self._codec.opener(envelope, body))
             if callbacks:
                 self._run_later(callbacks)

@@ -6,7 +6,6 @@ import itertools
 import logging
 import threading
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.envelope import RESTORED, Address, Envelope, Kind
 from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.messaging.presence import Incarnation
 from roleml.shared.accounting.scopes import Call
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
@@ -46,6 +46,7 @@ class Pending:
         "_waiters",
         "accepted",
         "call",
+        "callee",
         "caller",
         "channel",
         "forsaken",
@@ -77,6 +78,8 @@ class Pending:
         self.accepted = False
         #: the remark beside its result: see `Remarked`
         self.remark = ""
+        #: for a control: the incarnation that has answered it with a value
+        self.callee: Incarnation | None = None
         #: true if the broker found nobody who takes it
         self.returned = False
         #: true if it failed only because the sender no longer waits for it
@@ -256,9 +259,9 @@ class _Callee:
 class Requests:
     """Requests awaiting a reply, by id. Whoever removes one completes it, so this happens once."""
 
-    def __init__(self) -> None:
+    def __init__(self, incarnation: str) -> None:
         self._lock = threading.Lock()
-        self.life, self._numbers = uuid.uuid4().hex, itertools.count(1)  # ids consist of both
+        self._incarnation, self._numbers = incarnation, itertools.count(1)  # ids consist of both
         self._pending: dict[str, Pending] = {}
         self._released: set[str] = set()
         #: by source and target: the last task that the broker keeps, and that the target has not taken
@@ -279,7 +282,7 @@ class Requests:
 
     def new(self, kind: Kind, source: Address, target: Address, channel: str, key: str = "") -> Pending:
         """Create a request with a new id. `add` puts it into the table."""
-        return Pending(f"{self.life}-{next(self._numbers)}", kind, source, target, channel, key)
+        return Pending(f"{self._incarnation}-{next(self._numbers)}", kind, source, target, channel, key)
 
     def add(self, pendings: Sequence[Pending]) -> None:
         """Put requests of one source into the table.

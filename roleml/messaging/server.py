@@ -62,6 +62,8 @@ class Request(NamedTuple):
     cancellation: Cancellation | None = None
     #: for a request of the same actor that runs in another thread: what its caller works for
     cause: Cause | None = None
+    #: for a control of another actor: the id of the sending process
+    incarnation: str = ""
 
 
 #: Admits a request, or raises. The returned job calls ``started()`` and then the handler.
@@ -320,6 +322,8 @@ class Server:
         request = Request(
             kind, source, target, channel, content, envelope.trace, request_id, envelope.key, cancellation
         )
+        if envelope.incarnation:
+            request = request._replace(incarnation=envelope.incarnation)
         job = self.accept[kind](request)
         if kind is not Kind.TASK:
             return self.run(request, job, started)
@@ -366,6 +370,8 @@ class Server:
         marks = self.process_marks.get(to.target[1])
         mark = marks.get((to.kind, to.channel), 0) if marks else 0
         envelope = Envelope(kind, to.id, to.target, to.source, to.channel, mark, answer, "", "", remark, note)
+        if to.incarnation:
+            envelope = envelope._replace(incarnation=self._transport.incarnation)
         self._stats.add_message([] if to.kind is Kind.CONTROL else [envelope], body.nbytes)
         self._transport.send(self._codec.sign([envelope], body) if body.pickled else [envelope], body)
 

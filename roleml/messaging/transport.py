@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import re
+import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -98,6 +99,8 @@ class Receiver(Protocol):
 
     Calls come from any thread, several at a time, and also from within :meth:`Transport.send` or
     :meth:`Transport.publish` of the same or another actor. They must neither block nor run user code.
+
+    A receiver may also have a method ``ended``, with the other arguments of :func:`report_end`.
     """
 
     def deliver(self, envelope: Envelope, body: Body) -> None:
@@ -111,6 +114,18 @@ class Receiver(Protocol):
 
     def presence(self, actor: str, state: Presence) -> None:
         """Learn the new state of an actor that this one watches."""
+
+
+def report_end(receiver: Receiver, actor: str, incarnation: str, *, is_complete: bool) -> None:
+    """Tell a receiver which process of a watched actor has ended, if it has the optional method ``ended``.
+
+    Args:
+        incarnation: the `Transport.incarnation` of that process, or an empty string for the latest one.
+        is_complete: True if it has announced its stop after all its events.
+    """
+    ended = getattr(receiver, "ended", None)
+    if ended is not None:
+        ended(actor, incarnation, is_complete=is_complete)
 
 
 class _Counter:
@@ -152,7 +167,8 @@ class Transport(ABC):
        time it goes ``DOWN``, whether it stopped or was lost. The watch includes successors of that name. If
        the successor was ready before the old process counted as lost, the watcher learns ``REPLACED``
        instead. An actor that wrongly counted as lost is ``READY``. After its own connection was restored, an
-       actor learns ``READY`` of itself, because others may have counted it as lost.
+       actor learns ``READY`` of itself, because others may have counted it as lost. A transport that can
+       lose a process, or whose news can be late, calls :func:`report_end` before ``DOWN`` and ``REPLACED``.
     7. :meth:`stop` is final and may be repeated. After it, nothing is delivered, and every message is
        returned with ``STOPPED``. Messages that others sent before and that were not delivered yet may be
        lost; ``DOWN`` then answers requests. With :attr:`keeps_tasks`, the successor gets the tasks that were
@@ -186,6 +202,11 @@ class Transport(ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
+
+    @cached_property
+    def incarnation(self) -> str:
+        """The random id of this start of the actor. A transport that wraps another one takes that one's."""
+        return uuid.uuid4().hex
 
     @cached_property
     def stop_deadline(self) -> StopDeadline:

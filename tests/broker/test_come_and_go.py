@@ -215,7 +215,7 @@ def test_no_state_is_kept_for_actors_that_have_left(
         wait_until(lambda: hears(guest, emitter))
         host.ctx.relationships.remove_from_relationship("source", at(f"{name}/emitter"))
         visitor.stop()
-        wait_until(lambda: name not in host._mailbox._watched.actors)
+        wait_until(lambda: name not in host._mailbox._peers.actors)
 
     visit("first")
     before = counted(host)
@@ -236,7 +236,7 @@ def test_subscriptions_of_actors_that_do_not_exist_are_forgotten(actors: Actors,
             properties = pika.BasicProperties(headers=headers_of(envelope))
             channel.basic_publish(topology.CALL, topology.inbox_key("host"), body, properties)
     wait_until(lambda: "ghost19" in remote or host.sent.messages >= 20)
-    wait_until(lambda: not remote and not host._mailbox._watched.actors)
+    wait_until(lambda: not remote and not host._mailbox._peers.actors)
 
 
 class Busy(rml.Role):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from roleml.messaging.presence import Peer
 from tests.actors import Actors
 from tests.broker.fixtures import fresh_vhost
 from tests.broker.node import Node
@@ -139,13 +140,13 @@ def test_a_growing_table_is_found_anywhere_in_an_actor() -> None:
     try:
         actor = actors.start("A")
         before = tables(actor)
-        actor._mailbox._watched.actors |= {f"actor{n}" for n in range(7)}
+        actor._mailbox._peers.actors |= {f"actor{n}": Peer() for n in range(7)}
         actor._parts.events._of_a_later_version = {n: [n] for n in range(5)}
         after = tables(actor)
     finally:
         actors.stop()
     grown = {name: count - before.get(name, 0) for name, count in after.items()}
-    assert grown["WatchedActors.actors"] == 7
+    assert grown["Peers.actors"] == 7
     assert grown["Events._of_a_later_version"] == 5
     assert grown["Events._of_a_later_version[]"] == 5
 

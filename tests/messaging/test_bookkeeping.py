@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import pickle
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock, call
 
 import pytest
 
@@ -17,7 +19,7 @@ from roleml.messaging.exceptions import (
 )
 from roleml.messaging.lines import Line
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
-from roleml.messaging.presence import WatchedActors
+from roleml.messaging.presence import End, Peers
 from roleml.messaging.stats import MOST_ACTORS, MOST_CALLS, Called, MessageStats
 from roleml.messaging.transport import Presence
 
@@ -57,24 +59,60 @@ def test_beyond_the_limit_only_new_calls_are_counted_together() -> None:
         ("watch down ready unwatch", "+"),
         ("down watch unwatch", "+"),
         ("watch down needed watch", "+"),
+        ("watch down subscribe unwatch", "+"),
+        ("subscribe down unwatch", "+-"),
         ("watch down needed unwatch", "+-"),
         ("watch down unwatch watch unwatch", "+-+"),
     ],
 )
 def test_an_actor_is_watched_until_it_is_down_and_not_needed(steps: str, told: str) -> None:
     calls: list[str] = []
-    transport: Any = SimpleNamespace(watch=lambda _: calls.append("+"), unwatch=lambda _: calls.append("-"))
-    watched = WatchedActors(transport)
+    transport: Any = SimpleNamespace(
+        name="me", watch=lambda _: calls.append("+"), unwatch=lambda _: calls.append("-")
+    )
+    watched = Peers(transport, Mock())
     actions = {
         "watch": lambda: watched.watch("a"),
         "unwatch": lambda: watched.unwatch("a", lambda _: False),
         "needed": lambda: watched.unwatch("a", lambda _: True),
-        "down": lambda: watched.record("a", Presence.DOWN),
-        "ready": lambda: watched.record("a", Presence.READY),
+        "down": lambda: watched.record_presence("a", Presence.DOWN),
+        "ready": lambda: watched.record_presence("a", Presence.READY),
+        "subscribe": lambda: watched.watch_subscriber("a", "1"),
     }
     for step in steps.split():
         actions[step]()
     assert ("".join(calls), "a" in watched.actors) == (told, told.endswith("+"))
+
+
+def test_late_news_of_an_incarnation_leaves_its_successor_running(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.DEBUG, "roleml.messaging")
+    transport = Mock()
+    transport.name = "me"
+    peers = Peers(transport, Mock())
+    old, new = peers.watch_subscriber("a", "old"), peers.watch_subscriber("a", "new")
+    assert (old.end, new.end) == (End.SUPERSEDED, None)
+    for ended in ("old", "unknown"):
+        peers.record_end("a", ended, End.STOPPED)
+    peers.record_presence("a", Presence.REPLACED)
+    assert (old.end, new.end) == (End.STOPPED, None)
+    assert peers.watch_subscriber("a", "old") is old
+    assert caplog.messages == [
+        "peer a of me: incarnation old is its current process",
+        "peer a of me: incarnation new is its current process",
+        "peer a of me: incarnation old has stopped after all its events",
+        "peer a of me is replaced",
+    ]
+
+
+def test_a_late_message_of_a_predecessor_is_corrected_by_the_next_answer() -> None:
+    on_superseded = Mock()
+    peers = Peers(Mock(), on_superseded)
+    peers.watch_subscriber("a", "new")
+    peers.record_sender("a", "old", is_answer=False)
+    running = peers.record_sender("a", "new", is_answer=True)
+    assert on_superseded.mock_calls == [call("a", False), call("a", True)]
+    assert running is not None
+    assert running.end is None
 
 
 @pytest.mark.parametrize(

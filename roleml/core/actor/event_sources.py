@@ -32,6 +32,7 @@ from roleml.messaging.envelope import Remarked
 from roleml.messaging.exceptions import CodecError, MessagingError
 from roleml.messaging.filters import UNSTAMPED, stamps_of
 from roleml.messaging.mailbox import Mailbox
+from roleml.messaging.presence import Incarnation
 from roleml.messaging.server import Request
 from roleml.messaging.transport import STREAM_BITS, Presence, RollCall
 from roleml.shared.accounting.scopes import current_purpose
@@ -65,6 +66,21 @@ class Departure(NamedTuple):
     is_exact: bool
 
 
+class Subscriber(NamedTuple):
+    """The subscription of another actor to a channel."""
+
+    incarnation: Incarnation
+    #: the highest number that this incarnation has given. Requests of several roles may overtake each other,
+    #: and the end of an earlier subscription must not end the latest one.
+    inlet: int
+    #: true if its receipt has told of missed events, which it may not have lived to read
+    has_gap: bool
+
+    def is_ended_by(self, request: Request, inlet: int) -> bool:
+        """Return False for a request to unsubscribe from another incarnation, or for an earlier inlet."""
+        return self.incarnation.id == request.incarnation and self.inlet <= inlet
+
+
 class Source:
     """One event channel of a role on this actor, with its subscribers on other actors.
 
@@ -78,9 +94,7 @@ class Source:
         self.control = control
         self.order = threading.RLock()
         self.sequence = 0
-        #: the actors that have subscribed, with the highest number that each has given: requests of several
-        #: roles may overtake each other, and the end of an earlier subscription must not end the latest one
-        self.remote: dict[str, int] = {}
+        self.remote: dict[str, Subscriber] = {}
         self.departures: dict[str, Departure] = {}
         #: by absent actor: the conditions of each of its handlers, as long as no event has met them
         self.unmet: dict[str, list[tuple[Condition, ...]]] = {}
@@ -109,15 +123,25 @@ class Source:
 
     def lose(self, actor: str) -> None:
         """End the subscription of an actor that has gone without a word. Needs ``order``."""
-        if actor in self.remote:
-            was_quiet = time.monotonic() - self.last_published_s > DETECTION_S
-            self.record_departure(actor, Departure(self.remote.pop(actor), self.sequence, was_quiet))
+        subscriber = self.remote.pop(actor)
+        was_quiet = time.monotonic() - self.last_published_s > DETECTION_S
+        is_exact = was_quiet and not subscriber.has_gap
+        self.record_departure(actor, Departure(subscriber.inlet, self.sequence, is_exact))
 
-    def admit(self, actor: str, inlet: int) -> Receipt:
+    def admit(self, actor: str, sender: Incarnation, inlet: int) -> Receipt:
         """Add another actor as a subscriber, and tell what it has missed since it left. Needs ``order``."""
-        if self.remote.get(actor, inlet) < inlet:  # perhaps of a process whose end is not known yet
+        if sender.end is not None:  # its request has outlived it
+            return Receipt(self.stream)
+        known = self.remote.get(actor)
+        if known is not None:
+            if known.incarnation is sender and known.inlet >= inlet:
+                return Receipt(self.stream)
             self.lose(actor)
-        self.remote.setdefault(actor, inlet)
+        receipt = self._receipt_for(actor)
+        self.remote[actor] = Subscriber(sender, inlet, receipt.gap.number > 0)
+        return receipt
+
+    def _receipt_for(self, actor: str) -> Receipt:
         departure = self.departures.pop(actor, None)
         wanted_none = self.unmet.pop(actor, None) is not None
         if departure is None:
@@ -141,10 +165,6 @@ class EventSources:
         self._sources: dict[str, dict[str, Source]] = {}
         #: called with the role and the channel of each new subscription
         self.on_subscriber: Callable[[str, str], object] | None = None
-        #: The subscriptions of actors that are down, by channel and actor. Ending one may block, so the pool
-        #: does it later, when the actor may have subscribed again.
-        self._outdated: set[tuple[ChannelID, str]] = set()
-        mailbox.on_down(self._mark_outdated)
         mailbox.watched_while(lambda actor: any(actor in source.remote for source in self._all()))
 
     def reset_after_fork(self, *, is_copy: bool) -> None:
@@ -159,9 +179,9 @@ class EventSources:
         """Remove the channels of a role, and tell the actors that have subscribed to them."""
         for channel, source in self._sources.pop(name, {}).items():
             with source.order:
-                actors = list(source.remote)
+                actors, final_number = list(source.remote), str(source.sequence)
             for actor in actors:
-                self._mailbox.tell(source.origin.source, (actor, ""), "discontinue", channel)
+                self._mailbox.tell(source.origin.source, (actor, ""), "discontinue", channel, final_number)
 
     def has(self, name: str, channel: str) -> bool:
         """Return True if a role of this actor has that event."""
@@ -275,21 +295,15 @@ class EventSources:
 
     # subscribers
 
-    def _mark_outdated(self, actor: str) -> None:
-        self._outdated.update([(source.origin, actor) for source in self._all() if actor in source.remote])
+    def drop_ended(self, actor: str, *, is_down: bool) -> None:
+        """Remove the subscriptions of an actor's incarnations that have ended.
 
-    def _end_if_outdated(self, source: Source, actor: str) -> None:
-        """End a subscription that an actor had when it went down. Needs ``order``."""
-        if (source.origin, actor) in self._outdated:
-            self._outdated.discard((source.origin, actor))
-            source.lose(actor)
-
-    def forget_actor(self, actor: str) -> None:
-        """Remove the subscriptions that an actor had, or had asked for, when it went down."""
+        The processes of a 1.0.0 actor cannot be told apart, so its subscriptions last until it `is_down`.
+        """
         for source in self._all():
             with source.order:
-                self._end_if_outdated(source, actor)
-                if self._mailbox.is_silent_since_down(actor):  # so no subscription is of its next process
+                subscriber = source.remote.get(actor)
+                if subscriber and subscriber.incarnation.end and (subscriber.incarnation.id or is_down):
                     source.lose(actor)
 
     def add_subscriber(self, request: Request) -> int | Remarked:
@@ -303,17 +317,15 @@ class EventSources:
         source = sources.get(channel)
         if source is None:
             raise ChannelNotFoundError(f"{me} has no event named {channel!r}{did_you_mean(channel, sources)}")
-        remote = actor != me.actor_name
+        sender = None if actor == me.actor_name else self._mailbox.watch_subscriber(request)
         with source.order:
             if self._sources.get(me.instance_name) is not sources:  # nothing else reports that
                 raise StatusError(f"{me} ended while it was subscribed to")
-            self._end_if_outdated(source, actor)
             is_new = actor not in source.remote
-            receipt = source.admit(actor, number) if remote else None
+            receipt = None if sender is None else source.admit(actor, sender, number)
             sequence = source.sequence
-        if remote:
+        if sender is not None:
             self._mailbox.transport.offer(me.instance_name, channel)
-            self._mailbox.watch(actor)
             if is_new and source.has_new_subscriber is not None:
                 source.has_new_subscriber.set()
         if self.on_subscriber is not None:
@@ -326,7 +338,7 @@ class EventSources:
         source = self._sources.get(name, {}).get(channel)
         if source is not None:
             with source.order:
-                if actor in source.remote and source.remote[actor] <= number:
+                if actor in source.remote and source.remote[actor].is_ended_by(request, number):
                     del source.remote[actor]
 
     def take_leave(self, request: Request) -> None:
@@ -338,7 +350,7 @@ class EventSources:
         source = self._sources.get(name, {}).get(channel)
         if source is not None:
             with source.order:
-                if source.remote.get(actor, number) <= number:
+                if actor not in source.remote or source.remote[actor].is_ended_by(request, number):
                     source.remote.pop(actor, None)
                     sequence = source.sequence if last is None else int(last)
                     source.record_departure(actor, Departure(int(number), sequence, is_exact=True))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
@@ -29,12 +30,13 @@ from roleml.messaging.budget import DecodeEachTime
 from roleml.messaging.envelope import Address, Envelope, Kind
 from roleml.messaging.exceptions import CodecError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox
+from roleml.messaging.presence import End, Incarnation
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 from roleml.shared.accounting.notes import LEARNING
 from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import CHECK_S, FIRST_REPORT_AFTER_S, Deadline
-from roleml.shared.executors import Started
+from roleml.shared.executors import Started, waiting
 from roleml.shared.forks import renew_locks
 from roleml.shared.waiting import is_clock_virtual
 
@@ -46,6 +48,8 @@ LEAVE = "leave"
 LEAVE_S = 1.0
 #: The time for events to arrive that a broker has got before the answer to a subscription.
 IN_TRANSIT_S = 2.0
+#: The time for a lost source to return and prove that no event is missing, before its subscribers are warned.
+RETURN_S = 5.0
 
 Handler = Callable[[RoleInstanceID, Args, Payloads], Any]
 
@@ -240,15 +244,17 @@ class Events:
         last_before = inlet.position.last
         inlet.discontinued = False
         answered, asked, sequence = threading.Event(), inlet.all(), None
-        receipt = Receipt()
+        receipt, incarnation = Receipt(), None
         for each in asked:
             if each.since is None:
                 self._event_dispatch.schedule(each.subscriber, source, lambda _: answered.wait())
         try:
-            for _ in range(2):
+            for attempt in range(2):
                 begun = not remote or self._listen(inlet)
-                sequence, receipt = self._request(me, inlet)
-                if begun:  # otherwise, the channel exists only now: listen, and count again
+                sequence, receipt, incarnation = self._request(me, inlet)
+                if attempt == 0 and self._is_binding_stale(inlet, receipt):
+                    self._mailbox.transport.unsubscribe(*inlet.origin)
+                elif begun:  # otherwise, the channel exists only now: listen, and count again
                     break
             if not isinstance(sequence, int):
                 raise HandlerError(f"the answer was {sequence!r}; are the versions the same?")
@@ -262,22 +268,41 @@ class Events:
         if not inlet.all():  # they have ended in the meantime
             self._end(inlet, ())
         elif remote:
+            self._doubt_unless_stopped(inlet)
+            inlet.incarnation = incarnation
             while_away = self._missed_while_away(name, sequence, receipt)
-            gap = inlet.position.accept(receipt.stream, sequence, last_before, while_away)
+            was_dropped = receipt.earlier_inlet == inlet.number
+            had_outage = has_reconnected or was_dropped or inlet.position.is_in_doubt
+            gap = inlet.position.accept(
+                receipt.stream, sequence, last_before, while_away, had_outage=had_outage
+            )
             self._mark(inlet)
             self.losses.report(inlet, gap)
-            if has_reconnected or receipt.earlier_inlet == inlet.number:
+            if had_outage:
                 self._expect_until(inlet, receipt.stream, sequence)
 
-    def _request(self, me: RoleInstanceID, inlet: Inlet) -> tuple[Any, Receipt]:
-        """Send the request to subscribe. Return the number of events so far, and the source's receipt."""
+    def _request(self, me: RoleInstanceID, inlet: Inlet) -> tuple[Any, Receipt, Incarnation | None]:
+        """Ask to subscribe. Return the number of events so far, the source's receipt, and its incarnation."""
         source, channel = inlet.origin
         content = (channel, inlet.number)
         if source.actor_name == me.actor_name:
-            return self._mailbox.call(Kind.CONTROL, me, source, "subscribe", content), Receipt()
+            return self._mailbox.call(Kind.CONTROL, me, source, "subscribe", content), Receipt(), None
         (pending,) = self._mailbox.post(Kind.CONTROL, me, [source], "subscribe", content)
         pending.wait()
-        return pending.value(), Receipt.from_text(pending.remark)
+        return pending.value(), Receipt.from_text(pending.remark), pending.callee
+
+    def _is_binding_stale(self, inlet: Inlet, receipt: Receipt) -> bool:
+        """Return True if a new stream answers while the old one is bound. A stop deletes the bindings."""
+        position, old = inlet.position, inlet.incarnation
+        if not (position.is_accepted and self._mailbox.transport.connects_processes):
+            return False
+        return receipt.stream != position.stream and old is not None and old.end is not End.LOST
+
+    @staticmethod
+    def _doubt_unless_stopped(inlet: Inlet) -> None:
+        """Record that events may be missing, if their source has ended without announcing a complete stop."""
+        if inlet.incarnation is not None and inlet.incarnation.end in (End.LOST, End.SUPERSEDED):
+            inlet.position.doubt()
 
     def _mark(self, inlet: Inlet) -> None:
         """Tell the broker whether the first event of a source has to wait for this actor."""
@@ -291,7 +316,7 @@ class Events:
     def _missed_while_away(self, name: str, emitted: int, receipt: Receipt) -> Gap:
         """Return the events between an earlier process of this actor and the subscription of a role."""
         if receipt.earlier_inlet:
-            return receipt.gap if receipt.earlier_inlet < self._inlets.first_number else Gap()
+            return Gap() if self._inlets.has_issued(receipt.earlier_inlet) else receipt.gap
         if not emitted or name not in self.losses.resuming:
             return Gap()
         return Gap(emitted) if receipt.stream else POSSIBLE_GAP  # the source has started meanwhile
@@ -359,6 +384,7 @@ class Events:
         asked: list[Pending] = []
         for inlet in self._inlets.all():
             concerned = self.losses.concerned(inlet)
+            self._report_unproven(inlet)
             if not (inlet.registered and inlet.position.stream and concerned):
                 continue
             has_sources = True
@@ -401,42 +427,93 @@ class Events:
     # sources that end, are lost, or come back
 
     def discontinue(self, request: Request) -> None:
-        """End the subscriptions to a channel of the sender, because its role has ended."""
+        """End the subscriptions to a channel of the sender, because its role has ended.
+
+        The request's key is the number of the last event, except from a 1.0.0 source.
+        """
         inlet = self._inlets.find(ChannelID(RoleInstanceID(*request.source), request.content))
-        if inlet is not None:
-            logger.info("the subscriptions to %s have ended with its role", inlet.origin)
-            self._lose(inlet, discontinued=True)
+        if inlet is None:
+            return
+        stream = inlet.position.stream
+        if stream is not None and request.key.isdecimal() and inlet.position.is_accepted:
+            self._await_last_event(inlet, stream, int(request.key))
+            if inlet.position.stream != stream:  # a new role of that name has accepted this actor meanwhile
+                return
+        logger.info("the subscriptions to %s have ended with its role", inlet.origin)
+        self._lose(inlet, discontinued=True)
+
+    def _await_last_event(self, inlet: Inlet, stream: int, final_number: int) -> None:
+        """Wait briefly for the events that the end of their role has overtaken, and report the others."""
+        transport, position = self._mailbox.transport, inlet.position
+        if not transport.connects_processes or not self.losses.concerned(inlet):
+            return
+        if position.is_filtered and not transport.stats().arriving:  # the last one need not be for this actor
+            return
+        last, silence = position.last, Deadline(IN_TRANSIT_S)
+        with waiting():
+            while position.last < final_number and position.stream == stream and not silence.exhausted:
+                time.sleep(CHECK_S / 10)
+                if position.last != last:
+                    last, silence = position.last, Deadline(IN_TRANSIT_S)
+        self.losses.report(inlet, position.give_up_until(stream, final_number))
+
+    def drop_stopped(self, actor: str) -> None:
+        """End the subscriptions to the incarnations of an actor that have announced their stop."""
+        for inlet in self._inlets.of(actor):
+            if inlet.incarnation is not None and inlet.incarnation.end is End.STOPPED:
+                self.losses.report_end(inlet)
+                self._lose(inlet)
 
     def forget_actor(self, actor: str) -> None:
-        """End the subscriptions to a lost actor. Those of declared handlers wait for it."""
+        """End the subscriptions to an actor that is down, unless a later incarnation has accepted them."""
         for inlet in self._inlets.of(actor):
-            self.losses.report_end(inlet)
-            self._lose(inlet)
+            if not inlet.registered or inlet.incarnation is None or inlet.incarnation.end is not None:
+                self.losses.report_end(inlet)
+                self._lose(inlet)
 
     def _lose(self, inlet: Inlet, *, discontinued: bool = False) -> None:
-        self.losses.report(inlet, inlet.position.interrupt())
+        """End the subscriptions to a channel whose source is gone. Those of declared handlers wait for it."""
+        self._doubt_unless_stopped(inlet)
+        may_return = inlet.incarnation is not None and inlet.incarnation.end is End.LOST
+        if inlet.position.interrupt():
+            inlet.is_unproven = True
+            if may_return and all(each.tag for each in inlet.all()):
+                shared_clock().after(RETURN_S, partial(self._report_unproven, inlet))
+            else:
+                self._report_unproven(inlet)
         with inlet.gate:
-            inlet.registered, inlet.discontinued = False, discontinued
+            inlet.registered, inlet.discontinued, inlet.incarnation = False, discontinued, None
             self._mailbox.transport.unsubscribe(*inlet.origin)
             inlet.lose()
             self._end(inlet, ())
 
-    def ask_again(self, actor: str, role: str = "") -> None:
-        """Register this actor again at the sources of an actor that is back, or at a new role of this actor.
+    def _report_unproven(self, inlet: Inlet) -> None:
+        """Warn once that the last events of a source may be missing, unless it has answered again."""
+        is_unproven, inlet.is_unproven = inlet.is_unproven, False
+        if is_unproven and inlet.position.is_in_doubt:
+            self.losses.report(inlet, POSSIBLE_GAP)
 
-        A new process of another actor does not know the subscriptions of the old one. If this actor itself is
-        back, it registers at all sources.
-        """
-        self.losses.report_return(actor, self._inlets)
-        everywhere = actor == self._ctx.profile.name and not role
-        for inlet in self._inlets.all() if everywhere else ():
+    def record_outage(self) -> list[str]:
+        """Record that this actor was disconnected, and return the actors of its sources."""
+        inlets = self._inlets.all()
+        for inlet in inlets:
             inlet.position.doubt()
-        for inlet in self._inlets.all() if everywhere else self._inlets.of(actor):
+        return list(dict.fromkeys(inlet.origin.source.actor_name for inlet in inlets))
+
+    def ask_again(self, actor: str, role: str = "", *, has_reconnected: bool = False) -> None:
+        """Register this actor again at the sources of an actor, or at one of its roles.
+
+        A new process of another actor does not know the subscriptions of the old one. And a source may have
+        counted this actor as lost, if it `has_reconnected`.
+        """
+        if not has_reconnected:
+            self.losses.report_return(actor, self._inlets)
+        for inlet in self._inlets.of(actor):
             if inlet.discontinued or role not in ("", inlet.origin.source.instance_name):
                 continue
             inlet.registered = False
             try:
-                self._register("", inlet, has_reconnected=everywhere)
+                self._register("", inlet, has_reconnected=has_reconnected)
             except (RoleInteractionError, NoSuchRoleError, StatusError) as e:
                 if isinstance(e.__cause__, MsgConnectionError) or inlet.registered:
                     continue  # its presence will tell that it is lost, or it has accepted a later request

@@ -121,6 +121,7 @@ class Members:
         self._by_actor: dict[str, list[RoleInstanceID]] = {}
         self._numbers = count(1)
         mailbox.watched_while(self._has_member_of)
+        mailbox.on_end(self._incarnation_ended)
 
     # roles of this actor
 
@@ -196,15 +197,21 @@ class Members:
 
     def presence_changed(self, actor: str, state: Presence) -> None:
         if state is Presence.DOWN:
-            self._event_sources.forget_actor(actor)
+            self._event_sources.drop_ended(actor, is_down=True)
             self._events.forget_actor(actor)
             self._mailbox.unwatch(actor)
             self._lost(actor)
         elif state is Presence.REPLACED:
             self._lost(actor)
-            self._back(actor)
+            self._back([actor], [actor])
+        elif actor == self._ctx.profile.name:
+            self._reconnected()
         else:
-            self._back(actor)
+            self._back([actor], [actor])
+
+    def _incarnation_ended(self, actor: str) -> None:
+        self._event_sources.drop_ended(actor, is_down=False)
+        self._events.drop_stopped(actor)
 
     def _joined(self, follower: _Follower, relationship: str, members: Collection[RoleInstanceID]) -> None:
         handlers, subscribed = follower.handlers_of(relationship), threading.Event()
@@ -228,17 +235,36 @@ class Members:
             for member in self._by_actor.get(actor, ()):
                 self._learn(member, number, in_service=False)
 
-    def _back(self, actor: str) -> None:
-        """Find out which members of an actor are in service again, and subscribe to its events again.
+    def _reconnected(self) -> None:
+        """Check all members and sources, since this actor may have missed their announcements.
 
-        If it is this actor, it was disconnected and may have missed announcements, so it checks all members.
+        Across a network, each actor is checked by itself, so that an offline one delays no other.
         """
+        sources = self._events.record_outage()
         with self._lock:
-            mine = actor == self._ctx.profile.name
-            affected: Iterable[RoleInstanceID] = self._members if mine else self._by_actor.get(actor, ())
+            actors = list(dict.fromkeys([*self._by_actor, *sources]))
+        if not self._mailbox.transport.connects_processes:
+            self._back(actors, sources, has_reconnected=True)
+            return
+        for actor in actors:
+            if self._mailbox.is_down(actor):  # no thread waits for it
+                probe = self._mailbox.probe(actor)
+                self._mailbox.when_done(probe, partial(self._check_again, actor, probe))
+            else:
+                self._check_again(actor)
+
+    def _check_again(self, actor: str, probe: Pending | None = None) -> None:
+        if probe is None or probe.error is None:
+            check = partial(self._back, [actor], [actor], has_reconnected=True)
+            self._mailbox.in_order_with_news(actor, check)
+
+    def _back(self, actors: Iterable[str], sources: Iterable[str], *, has_reconnected: bool = False) -> None:
+        """Find out which members of some `actors` are in service again, and subscribe to `sources` again."""
+        with self._lock:
             lost = [
                 member
-                for member in affected
+                for actor in actors
+                for member in self._by_actor.get(actor, ())
                 # or a query is still pending, which is older than this announcement
                 if not (state := self._members[member]).in_service or state.known_from < state.asked
             ]
@@ -247,7 +273,8 @@ class Members:
             for pending, answered in self._ask(lost):
                 pending.wait()
                 answered(subscribed)
-            self._events.ask_again(actor)
+            for actor in sources:
+                self._events.ask_again(actor, has_reconnected=has_reconnected)
         finally:
             for name, event in subscribed.items():
                 self._in_background(name, event.set)

@@ -6,7 +6,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from itertools import count
 from typing import Any, NamedTuple
 
 from roleml.core.actor.conditions import Condition, check_conditions
@@ -15,6 +14,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import EventSubscriptionMode, Message
 from roleml.messaging.envelope import Address
 from roleml.messaging.filters import Filters, filter_of
+from roleml.messaging.presence import Incarnation
 
 
 class ChannelID(NamedTuple):
@@ -96,10 +96,24 @@ class Position:
         self.is_filtered = False
         self._is_accepted = False
         self._was_interrupted = False
-        #: true from an outage of this actor until the stream has told how far it has got
+        #: true from an outage of either side until a stream has told how far it has got
         self._is_in_doubt = False
+        #: the number of events that the stream had emitted at the end of the last outage
+        self._expected = 0
+        #: true if the broker has left out events since the last report, or if they were missed
+        self._has_skipped = False
         #: the number of the latest event; events may overtake the answer to a subscription
         self._newest = 0
+
+    @property
+    def is_accepted(self) -> bool:
+        """True from the answer of a source until its end."""
+        return self._is_accepted
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """True if an outage may have cost events, and no number has shown yet whether it has."""
+        return self._is_in_doubt
 
     def arrive(self, sequence: int) -> int:
         """Record an event, and return the number of missing ones just before it."""
@@ -109,46 +123,67 @@ class Position:
                 return 0
             missing = sequence - self.last - 1
             self.last = sequence
-        return 0 if self.is_filtered else missing
+            if missing and self.is_filtered:
+                self._has_skipped = True
+                return 0
+        return missing
 
     def doubt(self) -> None:
-        """Record that this actor was disconnected."""
+        """Record that this actor was disconnected, or that the source has ended without a proper stop."""
         with self._lock:
-            self._is_in_doubt = self._is_accepted
+            self._is_in_doubt = self.stream is not None
 
-    def interrupt(self) -> Gap:
-        """Record that the source is absent or lost. After an outage, its last events may be missing."""
+    def interrupt(self) -> bool:
+        """Record that the source is absent or lost. Return True if its last events may be missing."""
         with self._lock:
-            self._is_accepted = False
+            was_accepted, self._is_accepted = self._is_accepted, False
             self._was_interrupted = True
             self._newest = 0
-            was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
-        return POSSIBLE_GAP if was_in_doubt else Gap()
+            self._is_in_doubt |= self._expected > self.last
+            return was_accepted and self._is_in_doubt
 
-    def accept(self, stream: int, emitted: int, last_before: int, while_away: Gap) -> Gap:
+    def accept(
+        self, stream: int, emitted: int, last_before: int, while_away: Gap, *, had_outage: bool = False
+    ) -> Gap:
         """Record that a stream has accepted the subscription after `emitted` events. Return the missed ones.
 
         Args:
             last_before: the value of `last` when the request was sent.
             while_away: the events that this actor has missed before its process began.
+            had_outage: True if this actor was disconnected, or if the source has counted it as lost.
         """
         with self._lock:
             was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
             # All streams of an earlier release have the number 0.
             is_same_stream = stream == self.stream and (stream != 0 or emitted >= last_before)
             if self._is_accepted and is_same_stream:
-                return Gap()
+                return self._resume_at(emitted) if was_in_doubt or had_outage else Gap()
+            was_in_doubt |= self._expected > self.last
+            self._expected = 0
             if self._is_accepted:  # the binding has outlived a killed source, so some may have arrived
                 gap = POSSIBLE_GAP if emitted or was_in_doubt else Gap()
             elif is_same_stream:
                 gap = Gap(emitted - self.last, Certainty.EXACT if stream else Certainty.AT_LEAST)
+                if was_in_doubt and not gap and self._has_skipped:
+                    gap = POSSIBLE_GAP
+            elif was_in_doubt:  # an earlier stream may have had further events
+                gap = Gap(emitted, Certainty.AT_LEAST) if emitted else POSSIBLE_GAP
             else:
                 gap = Gap(emitted) if self._was_interrupted else while_away
             is_newest_of_old_stream = self._is_accepted and self._newest == last_before
             self.last = emitted if is_newest_of_old_stream else max(emitted, self._newest)
             self.stream = stream
-            self._is_accepted = True
+            self._is_accepted, self._has_skipped = True, False
             return gap
+
+    def _resume_at(self, emitted: int) -> Gap:
+        """Expect the events of an outage. With a filter, any skipped number may be a missed event."""
+        self._expected = emitted
+        if not self.is_filtered or (emitted <= self.last and not self._has_skipped):
+            return Gap()
+        self.last = max(self.last, emitted)
+        self._has_skipped = False
+        return POSSIBLE_GAP
 
     def give_up_until(self, stream: int, sequence: int) -> Gap:
         """Return the events of a stream up to this number that have not arrived, and never will."""
@@ -176,6 +211,10 @@ class Inlet:
         self.registered = False
         #: true if the role of the source has ended; its successor needs a new subscription
         self.discontinued = False
+        #: the process of the source that has accepted this actor, until the subscription is interrupted
+        self.incarnation: Incarnation | None = None
+        #: true while a warning about the last events of a lost source is due
+        self.is_unproven = False
         self.position = Position()
         self._subscriptions: dict[tuple[str, str], Subscription] = {}
 
@@ -224,9 +263,12 @@ class Inlets:
     def __init__(self, lock: threading.Lock) -> None:
         self._lock = lock
         self._by_actor: dict[str, dict[tuple[Address, str], Inlet]] = {}
-        #: the time, so that a restarted actor has higher numbers than before
-        self.first_number = time.time_ns()
-        self._numbers = count(self.first_number)
+        #: the time, because a 1.0.0 source recognises a restarted subscriber by its higher numbers
+        self._first_number = self._next_number = time.time_ns()
+
+    def has_issued(self, number: int) -> bool:
+        """Return True for the number of an inlet of this process. A clock may step back between processes."""
+        return self._first_number <= number < self._next_number
 
     def all(self) -> list[Inlet]:
         return [inlet for actor in list(self._by_actor) for inlet in self.of(actor)]
@@ -244,7 +286,8 @@ class Inlets:
             with self._lock:
                 inlets = self._by_actor.setdefault(new.origin.source.actor_name, {})
                 if new.origin not in inlets:
-                    inlets[new.origin] = Inlet(new.origin, next(self._numbers))
+                    inlets[new.origin] = Inlet(new.origin, self._next_number)
+                    self._next_number += 1
                 inlet = inlets[new.origin]
             with inlet.gate:
                 if self.find(new.origin) is inlet:  # otherwise, its last subscription has just ended

@@ -29,7 +29,7 @@ __all__ = [
 MAX_TEXT_BYTES, MAX_ADDRESS_BYTES = 255, 240
 #: The headers of a message that consists of its envelope and a body.
 PLAIN = frozenset(
-    ("kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost")
+    ("kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost", "boot")
 )
 
 
@@ -57,6 +57,8 @@ def headers_of(envelope: Envelope) -> dict[str, Any]:
         headers["key"] = envelope.key
     if envelope.note is not None:
         headers["cost"] = note_to_text(envelope.note)
+    if envelope.incarnation:
+        headers["boot"] = envelope.incarnation
     return headers
 
 
@@ -100,6 +102,7 @@ def envelope_of(
             _text(headers, "trace") if "trace" in headers else "",
             _text(headers, "key") if "key" in headers else "",
             note_from_text(headers["cost"]) if "cost" in headers else None,
+            _label(headers, "boot") if "boot" in headers else "",
         )
     except (KeyError, ValueError) as e:
         raise MalformedError(f"header {e}") from e

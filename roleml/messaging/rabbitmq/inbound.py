@@ -161,6 +161,8 @@ class Inbound:
                 self.handover.deliver(message)
         else:
             self._outbound.record_sign_of_life(envelope.source[0])
+            if envelope.kind is Kind.CONTROL or envelope.incarnation:
+                self._outbound.record_speaker(envelope.source[0], envelope.incarnation)
             if envelope.kind is Kind.CONTROL:
                 self._ledger.begin(message.request)
                 if envelope.channel == EXPLAIN:  # the broker has returned a request to this actor

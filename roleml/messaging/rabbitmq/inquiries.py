@@ -179,7 +179,7 @@ class Inquiries:
 
     def _is_silent(self, actor: str, callee: _Callee, requests: list[Outgoing]) -> bool:
         since_s = callee.silent_since_s
-        alive_s = self._monitor.signs_of_life_s.get(actor)
+        alive_s = self._monitor.last_sign_of_life_s(actor)
         if self._monitor.has_will_of(actor):
             limit_s = SILENCE_S
         elif alive_s is not None:  # its answer may be behind a download of any length
@@ -199,7 +199,7 @@ class Inquiries:
             callee.counts_as_absent = True
             text = "%s cannot reach actor %s, whose tasks wait until it connects: %s"
             logger.warning(text, self._name, actor, Absence.SILENT.value)
-            self._monitor.heard(actor, "down", "")
+            self._monitor.count_as_down(actor, "it does not answer")
 
 
 def _record_catch_all(callee: _Callee, ping: Outgoing) -> None:

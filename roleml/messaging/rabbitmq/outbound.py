@@ -114,6 +114,7 @@ class Outbound:
         self._last_tasks_lock = threading.Lock()
         self.inquiries = Inquiries(name, publisher, monitor, consuming, self._return)
         self.record_sign_of_life = monitor.record_sign_of_life
+        self.record_speaker = monitor.record_speaker
 
     def send(self, envelopes: Sequence[Envelope], body: Body) -> None:
         """Send one body to several targets. All envelopes are of one kind."""

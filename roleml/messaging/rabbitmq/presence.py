@@ -2,7 +2,12 @@
 
 Actors announce when they start and stop. A last will announces that an actor was lost. A ping is returned if
 its target is not connected. None of this shows whether a request was lost with a broker or a process. So
-callers ask for the outcome, along the same route as the requests.
+callers ask for the outcome when an actor returns, along the same route as the requests. `inquiries` has the
+schedule for requests that are merely overdue.
+
+Announcements can be late: they wait behind the chunks in the queue of this process, while a successor's
+controls pass them. So a "down" counts immediately only if nothing may depend on a successor. Otherwise, a
+ping decides, as it does after a last will.
 """
 
 from __future__ import annotations
@@ -12,6 +17,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -24,13 +30,11 @@ from roleml.messaging.rabbitmq.connection import Connection, Timer
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.steps import at_once
-from roleml.messaging.transport import Absence, Presence, Receiver
+from roleml.messaging.transport import Absence, Presence, Receiver, report_end
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
 
-#: Delays of further pings after the first contact with an actor, or after its last will. The will may have
-#: been published just before we watched the actor. Or its process is frozen, and remains connected until it
-#: misses its heartbeats.
+#: Delays of further pings after a last will. A frozen process is connected until it misses its heartbeats.
 PING_AGAIN_S = (1.0, 5.0, 15.0, 30.0, 60.0)
 #: The maximum number of requests in a question.
 MOST_QUESTIONS = 1000
@@ -43,6 +47,8 @@ RETURN_S = 15.0
 WATCH_S, MOVE_S = 15.0, 5.0
 #: Before RabbitMQ 4.3, a will is requeued after the consumer_timeout, by default 30 minutes.
 RENEWED_S = 300.0
+#: The header of a "down" whose sender may not have published all its events.
+UNSENT = "unsent"
 
 
 def wants_reply(envelope: Envelope) -> bool:
@@ -55,10 +61,31 @@ def announcement(actor: str, state: str, boot: str) -> dict[str, Any]:
     return {"kind": "presence", "actor": actor, "state": state, "boot": boot}
 
 
+@dataclass(slots=True)
+class _Contact:
+    """The evidence about another actor. It is kept while the actor is watched or counts as connected."""
+
+    #: replaced, never changed
+    watchers: frozenset[str] = frozenset()
+    is_reachable: bool = False
+    #: true if it has announced itself or sent a control after the last ping, which may still be returned
+    is_heard_of: bool = False
+    #: the incarnation that has sent the latest control or answer to one; empty for an earlier release
+    speaker: str | None = None
+    #: the time of its last answer or chunk
+    sign_of_life_s: float | None = None
+    #: the incarnation of its last will or its "down", until the actor is ready or down
+    will: str | None = None
+    #: true if that was a "down"
+    has_stopped: bool = False
+    #: the incarnation that has time to reconnect, and the end of that time
+    grace: tuple[str, Timer] | None = None
+
+
 class PresenceMonitor:
     """The presence of other actors, for the actors of this process.
 
-    ``receivers`` are the actors of this process. ``boots`` has an id for the current start of each.
+    ``receivers`` are the actors of this process. ``boots`` has the incarnation of each.
     """
 
     def __init__(
@@ -73,35 +100,34 @@ class PresenceMonitor:
         self._receivers = receivers
         self._boots = boots
         self._lock = threading.Lock()
-        #: watched actor -> its watchers. The sets are replaced, never changed.
-        self._watchers: dict[str, frozenset[str]] = {}
-        self._reachable: set[str] = set()
-        #: actors that announced themselves after the last ping. This ping may still be returned.
-        self._heard_of: set[str] = set()
-        #: watched actor -> the time of its last answer or chunk, until it is down
-        self.signs_of_life_s: dict[str, float] = {}
+        self._contacts: dict[str, _Contact] = {}
         #: (caller, id) -> request without a reply
         self._pending: dict[tuple[str, str], Outgoing] = {}
         self._listeners: dict[str, Callable[[str], None]] = {}
         # below: only in the consuming connection's thread
         self._patient_until_s = 0.0
-        self._doubtful: dict[tuple[str, str], Timer] = {}
-        #: actor -> boot id of its last will, until the actor is ready or down
-        self._wills: dict[str, str] = {}
 
     # any thread
 
+    def _contact(self, actor: str) -> _Contact:
+        with self._lock:
+            return self._contacts.setdefault(actor, _Contact())
+
+    def _is_reachable(self, actor: str) -> bool:
+        contact = self._contacts.get(actor)
+        return contact is not None and contact.is_reachable
+
     def watch(self, watcher: str, actor: str) -> None:
         with self._lock:
-            self._watchers[actor] = self._watchers.get(actor, frozenset()) | {watcher}
+            self._contacts.setdefault(actor, _Contact()).watchers |= {watcher}
 
     def unwatch(self, watcher: str, actor: str) -> None:
         with self._lock:
-            left = self._watchers.pop(actor, frozenset()) - {watcher}
-            if left:
-                self._watchers[actor] = left
-            else:
-                self.signs_of_life_s.pop(actor, None)
+            contact = self._contacts.get(actor)
+            if contact is not None:
+                contact.watchers -= {watcher}
+                if not contact.watchers and not contact.is_reachable:
+                    del self._contacts[actor]
 
     def listen(self, member: str, listener: Callable[[str], None]) -> None:
         """Call back with each actor that a member watches, when it has connected or its last will arrives."""
@@ -110,15 +136,17 @@ class PresenceMonitor:
     def forget(self, member: str) -> None:
         """Forget an actor of this process that is leaving."""
         self._listeners.pop(member, None)
-        for actor, watchers in list(self._watchers.items()):
-            if member in watchers:
+        for actor, contact in self._contacts.copy().items():
+            if member in contact.watchers:
                 self.unwatch(member, actor)
         for key in [key for key in list(self._pending) if key[0] == member]:
             self._pending.pop(key, None)
 
-    def announce(self, member: str, state: str) -> None:
+    def announce(self, member: str, state: str, *, has_unsent: bool = False) -> None:
         """Announce the state of an actor of this process to its watchers."""
         headers = announcement(member, state, self._boots[member])
+        if has_unsent:
+            headers[UNSENT] = 1
         self._publisher.publish(Outgoing(topology.PRESENCE, topology.presence_key(member, state), headers))
 
     def expect_replies(self, messages: Iterable[Outgoing]) -> None:
@@ -127,8 +155,8 @@ class PresenceMonitor:
             envelope = message.envelope
             assert envelope is not None
             self._pending[envelope.source[0], envelope.id] = message
-            if envelope.target[0] not in self._reachable:
-                self._get_to_know(envelope.target[0], first=True)
+            if not self._is_reachable(envelope.target[0]):
+                self._ping(envelope.target[0], first=True)
 
     def settle(self, member: str, request_id: str) -> bool:
         """Forget a request that has its reply, or will never have one. Return false if it is unknown."""
@@ -142,27 +170,14 @@ class PresenceMonitor:
 
         If it is not, records for it are deleted, such as a subscription. It may never have existed.
         """
-        if actor not in self._reachable:
+        if not self._is_reachable(actor):
             self._ping(actor)
-
-    def _get_to_know(self, actor: str, *, first: bool = False) -> None:
-        self._ping(actor, first=first)
-
-        def ping_again() -> None:
-            if actor in self._reachable:
-                self._ping(actor)
-                self._ask_for_outcomes(actor)
-
-        def plan() -> None:
-            for delay_s in PING_AGAIN_S:
-                self._consuming.after(delay_s, ping_again)
-
-        self._consuming.post(plan)
 
     def _ping(self, actor: str, *, first: bool = False, patient_until_s: float = 0.0) -> None:
         """Send a message that is returned if the actor is not connected."""
-        self._reachable.add(actor)
-        self._heard_of.discard(actor)
+        with self._lock:
+            contact = self._contacts.setdefault(actor, _Contact())
+            contact.is_reachable, contact.is_heard_of = True, False
         ping = Outgoing(topology.CALL, topology.process_key(actor), {"kind": "ping"})
 
         def take_returned(_: Outgoing) -> None:
@@ -191,16 +206,28 @@ class PresenceMonitor:
         return time.monotonic() < self._patient_until_s
 
     def record_sign_of_life(self, actor: str) -> None:
-        with self._lock:
-            if actor in self._watchers:
-                self.signs_of_life_s[actor] = time.monotonic()
+        contact = self._contacts.get(actor)
+        if contact is not None:
+            contact.sign_of_life_s = time.monotonic()
+
+    def last_sign_of_life_s(self, actor: str) -> float | None:
+        """Return the time of an actor's last answer or chunk, unless it has been down since."""
+        contact = self._contacts.get(actor)
+        return None if contact is None else contact.sign_of_life_s
+
+    def record_speaker(self, actor: str, incarnation: str) -> None:
+        """Record the sender of a control, or of an answer to one."""
+        contact = self._contacts.get(actor)
+        if contact is not None:
+            contact.speaker, contact.is_heard_of = incarnation, True
 
     def has_will_of(self, actor: str) -> bool:
-        return actor in self._wills
+        contact = self._contacts.get(actor)
+        return contact is not None and contact.will is not None
 
     def doubt(self, actor: str) -> None:
         """Check an actor that counts as connected, although a ping was returned. Its will may be lost."""
-        if actor in self._reachable:
+        if self._is_reachable(actor):
             self._ping(actor, patient_until_s=time.monotonic() + MOVE_S)
 
     def disconnected(self) -> None:
@@ -210,8 +237,9 @@ class PresenceMonitor:
     def connected_again(self) -> None:
         """Check which actors have left. Others may have lost the same broker, and get time to reconnect."""
         self._patient_until_s = time.monotonic() + RETURN_S
-        for actor in list(self._watchers):
-            self._ping(actor)
+        for actor, contact in self._contacts.copy().items():
+            if contact.watchers:
+                self._ping(actor)
 
     def returned(self, member: str) -> None:
         """Announce that a member is back, since others may have counted it as lost. It is also informed."""
@@ -245,76 +273,122 @@ class PresenceMonitor:
     def keep_watch(self) -> None:
         """Ping the reachable actors regularly."""
         patient_until_s = time.monotonic() + MOVE_S
-        for actor in self._reachable.intersection(self._watchers):
-            self._ping(actor, patient_until_s=patient_until_s)
+        for actor, contact in self._contacts.copy().items():
+            if contact.watchers and contact.is_reachable:
+                self._ping(actor, patient_until_s=patient_until_s)
         self._consuming.after(WATCH_S, self.keep_watch)
 
     def _ping_returned(self, actor: str, first: bool, patient_until_s: float) -> None:
-        if not first and (actor, self._wills.get(actor)) in self._doubtful:
+        contact = self._contact(actor)
+        if not first and contact.will is not None and contact.grace is not None:
             return  # it may be reconnecting, and is pinged again after `GRACE_S`
-        if actor in self._heard_of:
+        if contact.is_heard_of:
             self._ping(actor, patient_until_s=patient_until_s)
-        elif time.monotonic() < max(self._patient_until_s, patient_until_s):
+        elif not contact.has_stopped and time.monotonic() < max(self._patient_until_s, patient_until_s):
             ping = partial(self._ping, actor, first=first, patient_until_s=patient_until_s)
             self._consuming.after(GRACE_S, ping)
         else:
-            self._gone(actor, "no actor of that name is connected", unroutable=first)
+            self.count_as_down(actor, "no actor of that name is connected", unroutable=first)
 
-    def heard(self, actor: str, state: str, boot: str) -> None:
+    def heard(self, actor: str, state: str, boot: str, *, has_unsent: bool = False) -> None:
         """Handle an announcement. Actors send ``ready``, ``down`` and ``back``. Last wills have ``lost``.
 
         An actor that has lost only its connection returns within a moment, with its replies. So a last will
         counts only after this moment.
         """
-        if state != "down":
-            for listener in filter(None, map(self._listeners.get, self._watchers.get(actor, ()))):
-                listener(actor)
-        if state == "lost":
-            self._wills[actor] = boot
-            self._doubtful[actor, boot] = self._consuming.after(GRACE_S, partial(self._lost, actor, boot))
+        if state not in ("lost", "down", "ready", "back"):
             return
+        logger.debug("actor %s, incarnation %s, announces %r", actor, boot[:8], state)
+        contact = self._contact(actor)
+        if state != "down":
+            for listener in filter(None, map(self._listeners.get, contact.watchers)):
+                listener(actor)
         # A full broker may have held a "ready" back, which is then older than the will.
-        timer = None if state == "ready" else self._doubtful.pop((actor, boot), None)
-        if timer is not None:
-            self._consuming.forget(timer)
-        if state == "down":
-            self._gone(actor, "it has announced this")
-        elif state in ("ready", "back"):
-            self._reachable.add(actor)
-            self._heard_of.add(actor)
-            replaced = self._wills.pop(actor, boot) != boot
-            self._tell(actor, Presence.REPLACED if replaced else Presence.READY)
+        if contact.grace is not None and (state == "lost" or (state != "ready" and contact.grace[0] == boot)):
+            self._consuming.forget(contact.grace[1])
+            contact.grace = None
+        is_successor = contact.will not in (None, boot)
+        if contact.will is not None and is_successor and not contact.has_stopped:
+            self._tell_end(actor, contact.will, is_complete=False)
+        if state == "lost":
+            contact.will, contact.has_stopped = boot, False
+            contact.grace = boot, self._consuming.after(GRACE_S, partial(self._end_grace, actor, contact))
+        elif state == "down":
+            contact.will, contact.has_stopped = boot, True
+            self._tell_end(actor, boot, is_complete=not has_unsent)
+            self._check_stop(actor, contact)
+        else:
+            contact.will, contact.has_stopped = None, False
+            contact.is_reachable = contact.is_heard_of = True
+            self._tell(actor, Presence.REPLACED if is_successor else Presence.READY)
             # Messages may have been lost with the node of its queues, or with an earlier process.
             self._ask_for_outcomes(actor)
 
-    def _lost(self, actor: str, boot: str) -> None:
-        if self._doubtful.pop((actor, boot), None) is not None:
-            # A new process of the actor may be online, which does not know earlier requests.
-            self._get_to_know(actor)
-            self._ask_for_outcomes(actor)
+    def _check_stop(self, actor: str, contact: _Contact) -> None:
+        """Count a stopped actor as down, unless a successor may have sent a control, or taken a request."""
+        if contact.speaker in (None, contact.will) and not self._requests_to(actor):
+            self.count_as_down(actor, "it has announced this")
+            return
 
-    def _gone(self, actor: str, reason: str, *, unroutable: bool = False) -> None:
-        """Record that an actor is down. Requests to an actor that never existed are ``unroutable``."""
+        def take_confirmed() -> None:
+            if not decoy.returned and contact.has_stopped:  # a foreign binding takes all pings
+                self.count_as_down(actor, "it has announced this")
+
+        self._ping(actor)
+        decoy = Outgoing(topology.CALL, topology.unbound_key(actor), {"kind": "ping"})
+        decoy.on_unroutable = lambda _: None  # otherwise, the broker would drop it
+        decoy.on_confirm = partial(self._consuming.post, take_confirmed)
+        self._publisher.publish(decoy)
+
+    def _end_grace(self, actor: str, contact: _Contact) -> None:
+        def ping_again() -> None:
+            if self._is_reachable(actor):
+                self._ping(actor)
+
+        contact.grace = None
+        self._ping(actor)
+        for delay_s in PING_AGAIN_S:
+            self._consuming.after(delay_s, ping_again)
+        self._ask_for_outcomes(actor)  # a new process may be online, which does not know earlier requests
+
+    def _requests_to(self, actor: str) -> list[Envelope]:
+        requests = (message.envelope for message in list(self._pending.values()))
+        return [each for each in requests if each is not None and each.target[0] == actor]
+
+    def count_as_down(self, actor: str, reason: str, *, unroutable: bool = False) -> None:
+        """Record that no process of an actor is connected. Requests to an unknown one are ``unroutable``."""
         logger.debug("actor %s is down: %s", actor, reason)
-        self._reachable.discard(actor)
-        self._heard_of.discard(actor)
-        self.signs_of_life_s.pop(actor, None)
-        self._wills.pop(actor, None)
+        contact = self._contact(actor)
+        if not contact.has_stopped:
+            self._tell_end(actor, "", is_complete=False)
+        with self._lock:
+            contact.has_stopped = False
+            if contact.watchers:
+                self._contacts[actor] = _Contact(contact.watchers)
+            else:
+                self._contacts.pop(actor, None)
         callers = set()
-        for (member, request_id), message in list(self._pending.items()):
-            envelope = message.envelope
-            if envelope is None or envelope.target[0] != actor or not self.settle(member, request_id):
-                continue
-            callers.add(member)
-            if unroutable and member in self._receivers:
-                self._receivers[member].returned(envelope, Absence.NO_ACTOR)
+        for request in self._requests_to(actor):
+            member = request.source[0]
+            if self.settle(member, request.id):
+                callers.add(member)
+                if unroutable and member in self._receivers:
+                    self._receivers[member].returned(request, Absence.NO_ACTOR)
         self._tell(actor, Presence.DOWN, callers)
 
     def _tell(self, actor: str, state: Presence, callers: Iterable[str] = ()) -> None:
-        for member in {*self._watchers.get(actor, ()), *callers} - {actor}:
-            receiver = self._receivers.get(member)
-            if receiver is not None:
-                receiver.presence(actor, state)
+        for receiver in self._audience(actor, callers):
+            receiver.presence(actor, state)
+
+    def _tell_end(self, actor: str, boot: str, *, is_complete: bool) -> None:
+        for receiver in self._audience(actor):
+            report_end(receiver, actor, boot, is_complete=is_complete)
+
+    def _audience(self, actor: str, callers: Iterable[str] = ()) -> list[Receiver]:
+        """Return the actors of this process that watch another one, or are among its `callers`."""
+        contact = self._contacts.get(actor)
+        members = {*(contact.watchers if contact else ()), *callers} - {actor}
+        return [each for each in map(self._receivers.get, members) if each is not None]
 
 
 class LastWills:

@@ -47,7 +47,7 @@ from roleml.messaging.rabbitmq.large_bodies import (
 from roleml.messaging.rabbitmq.large_events import LargeEvents
 from roleml.messaging.rabbitmq.operations import Channels, Operations
 from roleml.messaging.rabbitmq.prefetch import Consumers
-from roleml.messaging.rabbitmq.presence import LastWills, PresenceMonitor
+from roleml.messaging.rabbitmq.presence import UNSENT, LastWills, PresenceMonitor
 from roleml.messaging.rabbitmq.publisher import Outgoing, Publisher
 from roleml.messaging.rabbitmq.redeliveries import Acks, Line, Recent
 from roleml.messaging.rabbitmq.steps import Steps, at_once, together
@@ -90,7 +90,7 @@ class Process:
         self._first = first
         self._boot = uuid.uuid4().hex[:8]
         self.receivers: dict[str, Receiver] = {}
-        #: actor -> id of its current start
+        #: actor -> its incarnation
         self.boots: dict[str, str] = {}
         self.publishing = Connection(url, "publish", first, skip)
         self.consuming = Connection(url, "consume", first, skip)
@@ -320,7 +320,7 @@ class Process:
             raise MalformedError("an announcement has no actor or no boot id")
         if state in ("ready", "back"):
             self.bindings.retry(actor, is_back=state == "back")
-        self.monitor.heard(actor, str(state), boot)
+        self.monitor.heard(actor, str(state), boot, has_unsent=UNSENT in headers)
 
     def _take_note(self, source: str, note: Note | None) -> None:
         match note:
@@ -389,7 +389,7 @@ def process_of(url: str) -> Process:
     return _processes[url]
 
 
-def join(url: str, parsed: BrokerURL, name: str, receiver: Receiver) -> Process:
+def join(url: str, parsed: BrokerURL, name: str, receiver: Receiver, incarnation: str) -> Process:
     """Add an actor to the `Process` for its URL, which is created for the first one.
 
     Raises:
@@ -398,11 +398,11 @@ def join(url: str, parsed: BrokerURL, name: str, receiver: Receiver) -> Process:
     with _joining:
         with _lock:
             if url in _processes:
-                return _add(_processes[url], parsed, name, receiver)
+                return _add(_processes[url], parsed, name, receiver, incarnation)
         process = _connect(parsed, name)
         with _lock:
             _processes[url] = process
-            return _add(process, parsed, name, receiver)
+            return _add(process, parsed, name, receiver, incarnation)
 
 
 def _connect(url: BrokerURL, first: str, skip: int = 0) -> Process:
@@ -419,13 +419,13 @@ def _connect(url: BrokerURL, first: str, skip: int = 0) -> Process:
     return process
 
 
-def _add(process: Process, url: BrokerURL, name: str, receiver: Receiver) -> Process:
+def _add(process: Process, url: BrokerURL, name: str, receiver: Receiver, incarnation: str) -> Process:
     if name in process.receivers:
         raise MsgConnectionError(
             f"an actor named {name!r} is already connected to {url} in this process; "
             "stop() that one first, or give this one another name"
         )
-    process.boots[name] = uuid.uuid4().hex
+    process.boots[name] = incarnation
     process.receivers[name] = receiver
     return process
 

@@ -67,13 +67,13 @@ class RabbitTransport(Transport):
     def start(self, receiver: Receiver) -> None:
         name, ledger, stop = self.name, self._ledger, self.stop_deadline
         try:
-            process = self._process = join(self._url, self._parsed, name, receiver)
+            process = self._process = join(self._url, self._parsed, name, receiver, self.incarnation)
         except MsgConnectionError as refused:
             other = self._parsed.with_plain_user()
             if other is None or not login_refused(refused):
                 raise
             try:
-                process = self._process = join(self._url, other, name, receiver)
+                process = self._process = join(self._url, other, name, receiver, self.incarnation)
             except MsgConnectionError:
                 raise refused from refused.__cause__
             self._parsed, self._validator = other, Validator(name, identity=other.identity_of(name))
@@ -116,9 +116,9 @@ class RabbitTransport(Transport):
         name, process, consumer, stop = self.name, self._process, self._consumer, self.stop_deadline
         process.silence(name, stop)
         self._inbound.handover.stop()
-        self._drain()
+        is_complete = self._drain() and not process.publisher.given_up
         consumer.leave()
-        process.monitor.announce(name, "down")
+        process.monitor.announce(name, "down", has_unsent=not is_complete)
         announced = self._drain()
         if announced:
             process.consuming.post(process.wills.revoke, name)

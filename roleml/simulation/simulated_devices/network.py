@@ -13,7 +13,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.embedded import copy_for_delivery
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind
 from roleml.messaging.filters import Filters, Stamps
-from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport
+from roleml.messaging.transport import Absence, Presence, Receiver, RollCall, Stats, Transport, report_end
 from roleml.shared.accounting.notes import DOWNLOADING, MEASUREMENT, OFFLINE, UPLOADING, Note, Step, Steps
 from roleml.simulation.simulated_devices.device import Device
 from roleml.simulation.simulated_devices.outages import VisibleOutages
@@ -213,6 +213,7 @@ class SimulatedTransport(Transport):
         self.keeps_tasks = transport.keeps_tasks
         self.connects_processes = transport.connects_processes
         self.stop_deadline = transport.stop_deadline
+        self.incarnation = transport.incarnation
         self._transport = transport
         self._up = _Pipe(device, device.up_bytes_per_s, timeline, "up", self.name)
         self._down = _Pipe(device, device.down_bytes_per_s, timeline, "down", self.name)
@@ -384,3 +385,7 @@ class _DelayedReceiver:
     def presence(self, actor: str, state: Presence) -> None:
         """Report another actor's change of presence, after the device's latency."""
         self._down.push(0, partial(self._receiver.presence, actor, state))
+
+    def ended(self, actor: str, incarnation: str, *, is_complete: bool) -> None:
+        """Report the end of another actor's process, after the device's latency."""
+        self._down.push(0, partial(report_end, self._receiver, actor, incarnation, is_complete=is_complete))

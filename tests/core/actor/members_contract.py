@@ -268,7 +268,7 @@ class MembersContract:
         actor.stop_role("watcher")
         assert not actor._parts.members._members
         self.lose(client)
-        wait_until(lambda: not actor._mailbox._watched.actors)
+        wait_until(lambda: not actor._mailbox._peers.actors)
 
     def test_a_member_that_is_deployed_later_is_back_when_its_role_is_ready(self, actors: Actors) -> None:
         client, watcher, emitter = actors.start("C"), Watcher(), Emitter()

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 import threading
 from concurrent.futures import Future
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 import roleml.essentials as rml
-from roleml.core.actor import event_sources, event_subscribers, starting
+from roleml.core.actor import event_sources, event_subscribers, starting, subscriptions
+from roleml.messaging.envelope import Kind
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import waiting
 from tests.actors import DEADLINE_S, Emitter, Gate, Probe, at, in_thread, wait_until
@@ -146,6 +148,47 @@ class StartingContract:
         listen(actors)
         (warning,) = warnings_in(caplog)
         assert f"{words} of S/source.news" in warning
+
+    @pytest.mark.parametrize("how", ["stop", "kill"])
+    def test_a_clock_that_steps_back_does_not_hide_missed_events(self, actors, caplog, monkeypatch, how):
+        source = start_source(actors)
+        getattr(listen(actors).base, how)()
+        wait_until(lambda: not source.base.has_subscribers("source", "news"))
+        emit(source, 1, 2)
+        monkeypatch.setattr(subscriptions, "time", SimpleNamespace(time_ns=lambda: 1))
+        listener = listen(actors)
+        (warning,) = warnings_in(caplog)
+        assert "2 events of S/source.news" in warning
+        emit(source, 3)
+        assert listener.numbers(1) == [3]
+
+    @pytest.mark.parametrize("was_watched", [False, True])
+    def test_a_subscription_that_is_handled_after_the_end_of_its_sender_ends(self, actors, was_watched):
+        source, sender = start_source(actors), ("L", "")
+        mailbox, gone = source.base._mailbox, actors.start("L")
+        if was_watched:
+            mailbox.watch("L")
+        gate, was_handled = Gate(), threading.Event()
+        source.base._parts.event_sources.on_subscriber = lambda *_: was_handled.set()
+        mailbox.executor.submit((sender, source.id), gate.pass_through)
+        gone._mailbox.post(Kind.CONTROL, sender, [source.id], "subscribe", ("news", 1))
+        wait_until(lambda: mailbox.server._unanswered)
+        gone.stop()
+        wait_until(lambda: "L" not in mailbox._peers.actors)
+        gate.open()
+        assert was_handled.wait(DEADLINE_S)
+        wait_until(lambda: not source.base.has_subscribers("source", "news"))
+        wait_until(lambda: "L" not in mailbox._peers.actors)
+
+    @pytest.mark.parametrize("cls", [Listener, Choosy])
+    def test_a_stop_of_a_source_that_loses_no_event_is_quiet(self, actors, caplog, cls):
+        source, listener = start_source(actors), listen(actors, cls)
+        emit(source, 1, 0)
+        source.base.stop()
+        emit(start_source(actors), 1)
+        expected = [1, 0, "back", 1] if cls is Listener else [1, "back", 1]
+        assert listener.numbers(len(expected)) == expected
+        assert warnings_in(caplog) == []
 
     def test_conditions_cause_no_false_alarm(self, actors, caplog, monkeypatch):
         monkeypatch.setattr(event_subscribers, "LEAVE_S", DEADLINE_S)

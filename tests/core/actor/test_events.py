@@ -945,7 +945,8 @@ def test_a_source_remembers_a_subscribed_actor_and_not_the_roles_that_it_names(
     for number in range(50):
         me = ("P", f"made-up{number}")
         hostile._mailbox.call(Kind.CONTROL, me, SOURCE, "subscribe", ("news", number))
-    assert source._parts.event_sources._sources["emitter"]["news"].remote == {"P": 49}
+    remote = source._parts.event_sources._sources["emitter"]["news"].remote
+    assert {actor: each.inlet for actor, each in remote.items()} == {"P": 49}
 
 
 def test_the_end_of_an_earlier_subscription_does_not_end_a_later_one(
@@ -962,4 +963,4 @@ def test_the_end_of_an_earlier_subscription_does_not_end_a_later_one(
         ("unsubscribe", 2, {}),
     ):
         mailbox.call(Kind.CONTROL, ("P", "role"), SOURCE, what, ("news", number))
-        assert remote == expected
+        assert {actor: each.inlet for actor, each in remote.items()} == expected

@@ -39,6 +39,8 @@ class Place:
         self.delivered: list[tuple[Envelope, Body]] = []
         self.returned_: list[Envelope] = []
         self.news: list[tuple[str, Presence]] = []
+        #: the incarnations that have ended, and whether each has sent all its events
+        self.ends: list[tuple[str, bool]] = []
         self.acked: list[int] = []
         self.ledger = Ledger()
         self.chunks = Chunks({name})
@@ -99,7 +101,16 @@ class Place:
     def presence(self, actor: str, state: Presence) -> None:
         self.news.append((actor, state))
 
+    def ended(self, actor: str, incarnation: str, *, is_complete: bool) -> None:
+        self.ends.append((incarnation, is_complete))
+
     # for tests
+
+    def return_pings(self) -> None:
+        """Return the pings that the broker has not handled yet."""
+        for ping in [each for each in self.pings if not each.confirmed]:
+            ping.confirmed = ping.returned = True
+            ping.settle()
 
     @property
     def ids(self) -> list[str]:

@@ -75,18 +75,82 @@ def test_the_requests_and_watches_of_an_actor_leave_with_it(alice: Timed, leavin
     assert alice.news == news
 
 
-def test_a_new_actor_is_pinged_and_asked_again_until_it_is_down(alice: Timed) -> None:
+def test_a_new_actor_is_pinged_once_and_only_inquiries_ask_about_its_requests(alice: Timed) -> None:
     alice.ask("1", "2")
     alice.monitor.look_for("bob")
-    assert (len(alice.pings), alice.questions) == (1, [])
-    alice.planned.pop()()
-    assert (len(alice.pings), [each.body for each in alice.questions]) == (2, [b"1 r\n2 r\n"])
-    assert len(alice.planned) == len(PING_AGAIN_S) - 1
-    alice.monitor.heard("bob", "down", "1")
+    assert (len(alice.pings), alice.questions, alice.planned) == (1, [], [])
+
+
+def test_after_a_last_will_an_actor_is_asked_once_and_pinged_until_it_is_down(alice: Timed) -> None:
+    alice.ask("1", "2")
+    alice.monitor.heard("bob", "lost", "1")
     alice.wait()
-    assert len(alice.pings) == 2
+    assert len(alice.planned) == len(PING_AGAIN_S)
+    alice.planned.pop()()
+    assert (len(alice.pings), [each.body for each in alice.questions]) == (3, [b"1 r\n2 r\n"])
+    alice.return_ping()
+    alice.wait()
+    assert (len(alice.pings), alice.news) == (3, [DOWN])
+
+
+@pytest.mark.parametrize("evidence", ["new", "", "request"], ids=["a control", "one of 1.0.0", "a request"])
+@pytest.mark.parametrize("has_successor", [True, False])
+def test_a_late_stop_does_not_count_for_a_successor(alice: Timed, evidence: str, has_successor: bool) -> None:
+    alice.monitor.watch("alice", "bob")
+    alice.monitor.heard("bob", "ready", "old")
+    if evidence == "request":
+        alice.ask("1")
+    else:
+        alice.receive(Envelope(Kind.CONTROL, "1", ("bob", "r"), ("alice", "r"), "c", incarnation=evidence))
+    alice.monitor.heard("bob", "down", "old")
+    assert (alice.news, alice.ends) == ([READY], [("old", True)])
+    if has_successor:
+        alice.monitor.heard("bob", "ready", "new")
+    else:
+        alice.return_pings()
+    assert alice.news[1:] == [("bob", Presence.REPLACED) if has_successor else DOWN]
+    assert alice.monitor.is_pending("alice", "1") == (has_successor and evidence == "request")
+    assert alice.ends == [("old", True)]
+
+
+def test_a_stop_counts_although_a_foreign_binding_takes_all_pings(alice: Timed) -> None:
+    alice.ask("1")
+    alice.monitor.heard("bob", "down", "1")
+    for ping in alice.pings:
+        ping.settle()
+    assert alice.news == [DOWN]
+
+
+def test_a_ping_from_before_a_control_is_repeated(alice: Timed) -> None:
+    alice.monitor.watch("alice", "bob")
     alice.monitor.look_for("bob")
-    assert len(alice.pings) == 3
+    alice.monitor.record_speaker("bob", "new")
+    alice.return_ping()
+    assert (alice.news, len(alice.pings)) == ([], 2)
+
+
+@pytest.mark.parametrize(
+    ("announcements", "ends"),
+    [
+        ("down:1", [("1", True)]),
+        ("unsent:1", [("1", False)]),
+        ("lost:1", [("", False)]),
+        ("lost:1 back:1", []),
+        ("lost:1 down:1", [("1", True)]),
+        ("lost:1 ready:2", [("1", False)]),
+        ("lost:1 down:2", [("1", False), ("2", True)]),
+    ],
+)
+def test_only_an_announced_stop_after_all_events_is_complete(
+    alice: Timed, announcements: str, ends: Any
+) -> None:
+    alice.monitor.watch("alice", "bob")
+    for state, boot in (each.split(":") for each in announcements.split()):
+        alice.monitor.heard("bob", state.replace("unsent", "down"), boot, has_unsent=state == "unsent")
+    if alice.monitor.has_will_of("bob"):
+        alice.wait()
+        alice.return_pings()
+    assert alice.ends == ends
 
 
 def test_a_question_has_a_limited_number_of_requests_to_one_actor(
@@ -97,7 +161,7 @@ def test_a_question_has_a_limited_number_of_requests_to_one_actor(
     alice.ask("4", actor="carol")
     alice.monitor.heard("bob", "back", "1")
     assert [each.body for each in alice.questions] == [b"1 r\n2 r\n", b"3 r\n"]
-    alice.monitor.heard("bob", "down", "1")
+    alice.monitor.count_as_down("bob", "its ping was returned")
     assert (alice.monitor.settle("alice", "1"), alice.monitor.settle("alice", "4")) == (False, True)
 
 
@@ -127,7 +191,7 @@ def test_nobody_is_down_while_the_process_is_disconnected_or_has_just_returned(a
     assert alice.news == [DOWN]
 
 
-@pytest.mark.parametrize(("state", "checked"), [("back", 0), ("down", 0), ("ready", 1), ("unknown", 0)])
+@pytest.mark.parametrize(("state", "checked"), [("back", 0), ("down", 0), ("ready", 1), ("unknown", 1)])
 def test_a_last_will_is_checked_unless_its_process_has_said_more(
     alice: Timed, state: str, checked: int
 ) -> None:

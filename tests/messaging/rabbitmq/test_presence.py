@@ -83,7 +83,9 @@ def test_requests_to_an_unknown_actor_are_returned_and_those_to_a_lost_one_are_n
 
     alice.monitor.heard("bob", "ready", "its boot")  # bob has started meanwhile
     alice.outbound.send([REQUEST], Codec().encode(None))
+    first.confirmed = True
     alice.monitor.heard("bob", "down", "its boot")
+    alice.return_pings()
     assert alice.returned_ == [REQUEST]
     assert alice.news[1:] == [("bob", Presence.READY), ("bob", Presence.DOWN)]
 
@@ -117,6 +119,7 @@ def test_there_is_no_query_about_requests_with_a_reply_or_to_an_offline_actor(
     alice.monitor._ask_for_outcomes()
     assert alice.sent[-1].body == b"2 boss\n"
     alice.monitor.heard("bob", "down", "its boot")
+    alice.return_pings()
     alice.monitor._ask_for_outcomes()
     assert len(alice.questions) == 1
 

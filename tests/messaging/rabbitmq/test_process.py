@@ -189,14 +189,14 @@ def test_all_hosts_are_tried_if_one_accepts_only_the_login(
     monkeypatch.setattr(module, "Process", made)
     url = "amqp://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/"
     with pytest.raises(MsgConnectionError):
-        module.join(url, BrokerURL.parse(url), "me", Nobody())
+        module.join(url, BrokerURL.parse(url), "me", Nobody(), "boot")
     assert [each.args[2] for each in made.call_args_list] == tried
 
 
 def test_actors_share_a_process_until_the_last_one_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "Process", lambda *_: Mock(receivers={}, boots={}))
     url = "amqp://127.0.0.1:1/shared"
-    first, second = (module.join(url, BrokerURL.parse(url), name, Nobody()) for name in "ab")
+    first, second = (module.join(url, BrokerURL.parse(url), name, Nobody(), name) for name in "ab")
     module.leave(url, "a", StopDeadline())
     assert (first is second, list(first.boots), first.stop.called) == (True, ["b"], False)
     module.leave(url, "b", StopDeadline())
