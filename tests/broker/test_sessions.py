@@ -38,7 +38,7 @@ def test_observers_of_one_name_work_side_by_side_and_leave_nothing(
             source.news.emit({"number": 1})
             assert first.next()[1] == second.next()[1] == {"number": 1}
             one.stop()
-            wait_until(lambda: bob._mailbox._peers.actors == {two.profile.name})
+            wait_until(lambda: bob._mailbox._peers.actors.keys() == {two.profile.name})
             source.news.emit({"number": 2})
             assert second.next()[1] == {"number": 2}
         wait_until(lambda: not bob._mailbox._peers.actors)
