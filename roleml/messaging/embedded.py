@@ -210,6 +210,9 @@ class EmbeddedTransport(Transport):
             for member in members:
                 member._take(envelope, copy)
 
+    def complete_upload(self, task_id: str) -> None:
+        """Do nothing: a message arrives in one step."""
+
     def offer(self, endpoint: str, channel: str) -> None:
         """Do nothing: subscriptions need no offer here."""
 

@@ -315,6 +315,9 @@ class LinkedTransport(Transport):
         if self._number:
             self.link.tell(self._number, "publish", envelope, body, stamps)
 
+    def complete_upload(self, task_id: str) -> None:
+        """Do nothing: a cancellation stops no message here."""
+
     def offer(self, endpoint: str, channel: str) -> None:
         """Do nothing: subscriptions need no offer here."""
 

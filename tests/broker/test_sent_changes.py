@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
+from roleml.core.actor.actor import mailbox_of
 from roleml.core.actor.kept_payloads import REFERENCE
 from roleml.core.actor.meter import counting
 from roleml.core.role.exceptions import HandlerError
@@ -103,6 +104,18 @@ def client(actors, server):
     actor = actors.start("a", {"trainer": Trainer()})
     assert server.ask(A) == (WHOLE, WHOLE)
     return actor
+
+
+def test_only_the_upload_of_a_whole_model_would_outlast_its_cancellation(server, actors, monkeypatch):
+    protected = []
+    monkeypatch.setattr(mailbox_of(server.actor).transport, "complete_upload", protected.append)
+    server.advance()
+    server.ask(A)
+    assert protected == []
+    actors.start("b", {"trainer": Trainer()})
+    server.advance()
+    server.ask(A, B)
+    assert len(protected) == 1
 
 
 def test_a_new_client_gets_the_model_and_then_shares_the_upload_of_each_change(server, actors):

@@ -289,6 +289,9 @@ class SimulatedTransport(Transport):
     def unbind(self, endpoint: str, *, keep_tasks: bool = False) -> None:
         self._transport.unbind(endpoint, keep_tasks=keep_tasks)
 
+    def complete_upload(self, task_id: str) -> None:
+        self._transport.complete_upload(task_id)
+
     def offer(self, endpoint: str, channel: str) -> None:
         self._transport.offer(endpoint, channel)
 

@@ -131,6 +131,17 @@ def test_the_last_chunk_may_be_redelivered_after_the_body_was_used() -> None:
     assert len(found) == 0
 
 
+@pytest.mark.parametrize(("kind", "keeps_asking"), [("task", True), ("service", False)])
+def test_only_a_task_waits_for_its_body_during_a_long_outage_of_the_caller(
+    kind: str, keeps_asking: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chunks, "STALLED_S", -1.0)
+    found = Chunks()
+    found.wait("a", {"kind": kind, "transfer": "t", "size": 4, "kept": 1}, lambda: None)
+    assert (found.check_complete("a", "t", 4) is not None) == keeps_asking
+    assert found.has_failed("a", "t") != keeps_asking
+
+
 def test_a_stalled_body_is_dropped() -> None:
     found = Chunks()
     found.add("a", chunk(0, b"ab"), b"ab")
