@@ -19,6 +19,7 @@ from roleml.messaging.account import Account, received_bytes, sent_bytes
 from roleml.messaging.budget import COUNTED_FROM_BYTES, DecodeEachTime, SpilledBody, within_budget
 from roleml.messaging.cancellation import Cancellation, current_cancellation
 from roleml.messaging.codec import Body, Codec
+from roleml.messaging.compat import wait_for_old_callee
 from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind, with_remark
 from roleml.messaging.exceptions import (
@@ -49,8 +50,6 @@ logger = logging.getLogger("roleml.messaging")
 EXPLAIN = "explain"
 #: The control that asks which of some roles are in service. Content: their names.
 IN_SERVICE = "in-service"
-#: How often the caller of a service checks whether the callee will ever take its earlier task.
-CHECK_S = 1.0
 #: The time for a stopping actor to send its last answers, and the same after its deadline.
 LAST_ANSWERS_S, LATE_ANSWERS_S = 10.0, 0.5
 
@@ -299,8 +298,9 @@ class Mailbox:
         pendings, remote = [], []
         for target in targets:
             task = self._requests.kept(source, target) if kind is Kind.SERVICE else None
-            if task is not None:
-                self._await_kept_task(task)
+            if task is not None and not self._peers.names_its_incarnation(target[0]):
+                ask = partial(self.probe, target[0], [target[1]])
+                wait_for_old_callee(task, ask)
             pending = self._requests.new(kind, source, target, channel, key)
             pendings.append(pending)
             if target[0] != self.name:
@@ -360,17 +360,6 @@ class Mailbox:
     def _send(self, envelopes: list[Envelope], body: Body) -> None:
         self.stats.add_message(envelopes, body.nbytes)
         self.transport.send(self._codec.sign(envelopes, body) if body.pickled else envelopes, body)
-
-    def _await_kept_task(self, task: Pending) -> None:
-        """Let a task that was sent earlier arrive before a service, which has another queue.
-
-        Returns at once if the target is offline or not in service. Then the service call fails.
-        """
-        source, target = task.source, task.target
-        with contextlib.suppress(MessagingError):
-            while target[1] in self.call(Kind.CONTROL, source, (target[0], ""), IN_SERVICE, [target[1]]):
-                if task.wait(CHECK_S, Pending.ACCEPTED):
-                    return
 
     # requests to this actor itself
 
@@ -496,9 +485,9 @@ class Mailbox:
         if self._peers.needs_confirmation(actor):
             self.probe(actor)
 
-    def probe(self, actor: str) -> Pending:
-        """Send a control without an effect. The answer names the actor's incarnation, unless it is down."""
-        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [(actor, "")], IN_SERVICE, [])
+    def probe(self, actor: str, roles: Sequence[str] = ()) -> Pending:
+        """Ask an actor which of some roles are in service. Its answer also names its incarnation."""
+        (pending,) = self.post(Kind.CONTROL, (self.name, ""), [(actor, "")], IN_SERVICE, list(roles))
         return pending
 
     def is_down(self, actor: str) -> bool:

@@ -108,6 +108,12 @@ class Peers:
             sender.has_subscribed = True
         return sender
 
+    def names_its_incarnation(self, actor: str) -> bool:
+        """Return True if the running process of an actor is known to be of a release after 1.0.0."""
+        peer = self.actors.get(actor)
+        current = None if peer is None else peer.current
+        return current is not None and current.end is None and bool(current.id)
+
     def needs_confirmation(self, actor: str) -> bool:
         """Return True, once, if the current incarnation of an actor may have ended unnoticed."""
         with self._records_lock:

@@ -380,7 +380,7 @@ class Requests:
         pending.keep()
 
     def kept(self, source: Address, target: Address) -> Pending | None:
-        """Return the last task from one to the other that the broker still keeps."""
+        """Return the last task from one to the other that the broker still keeps. For `compat`."""
         return self._kept.get((source, target))
 
     def _take(self, pending: Pending) -> None:

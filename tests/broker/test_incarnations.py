@@ -12,6 +12,8 @@ from roleml.core.actor import event_subscribers, members
 from roleml.messaging.envelope import Kind
 from roleml.messaging.rabbitmq import presence, publisher
 from roleml.messaging.rabbitmq.process import Process
+from roleml.messaging.requests import Pending
+from roleml.messaging.server import Server
 from tests.actors import DEADLINE_S, Actors, Emitter, Gate, Probe, in_thread, wait_until
 from tests.core.actor.starting_contract import Choosy, Listener, emit, listen, start_source, warnings_in
 from tests.faults.proxy import Proxy
@@ -242,6 +244,38 @@ def test_the_end_of_a_role_does_not_hide_the_events_that_it_overtakes(
     wait_until(lambda: not listener.base.report()["subscriptions"])
     expected = [] if arrive_in_time else ["L/listener has missed 2 events of S/source.news"]
     assert [text.partition(";")[0] for text in warnings_in(caplog)] == expected
+
+
+class Diary(rml.Role):
+    @rml.Task(expand=True)
+    def write(self, caller, number):
+        return number
+
+    @rml.Service(expand=True)
+    def read(self, caller):
+        return "read"
+
+
+def test_a_service_follows_stored_tasks_without_a_wait_at_its_caller(actors, line, far_url, monkeypatch):
+    delivered, deliver = [], Server.deliver
+
+    def record(server, envelope, body):
+        if envelope.kind is not Kind.CONTROL:
+            delivered.append((envelope.source[0], envelope.channel))
+        deliver(server, envelope, body)
+
+    monkeypatch.setattr(Server, "deliver", record)
+    caller, other = listen(actors, Probe), Probe()
+    actors.start("O", {"other": other}, relationships={"source": ["S/source"]})
+    actors.start("S", {"source": Diary()}).stop()
+    for role in (caller, caller, *[other] * 30):
+        role.call_task("source", "write", {"number": 1})
+    monkeypatch.setattr(Pending, "ACCEPTED", Pending.DONE + 1)  # a wait for that state would never end
+    monkeypatch.setattr(Pending, "accept", lambda _: None)
+    line.round_trip_s = 0.02
+    actors.start("S", {"source": Diary()}, broker=far_url)
+    assert caller.call("source", "read") == "read"
+    assert [channel for actor, channel in delivered if actor == "L"] == ["write", "write", "read"]
 
 
 @pytest.mark.parametrize("stops", ["before", "during"])

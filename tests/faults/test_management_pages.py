@@ -332,9 +332,6 @@ def test_a_task_that_was_lost_with_the_broker_fails_like_one_of_a_lost_actor(ope
 
 def test_a_service_call_does_not_wait_for_an_earlier_task_that_is_gone(operator, app, monkeypatch):
     monkeypatch.setattr("roleml.messaging.rabbitmq.call_order.SILENCE_S", 10 * DEADLINE_S)  # a busy queue
-    monkeypatch.setattr(
-        "roleml.messaging.requests.Requests.kept", lambda *_: None
-    )  # as before its confirmation
     app.edge.stop()
     task = app.call_task(3)
     operator.purge(TASKS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from tests.actors import Actors, Emitter, at
+from tests.actors import Actors, Emitter, at, wait_until
 from tests.core.actor.starting_contract import emit, listen, warnings_in
 from tests.programs import Program, run_program
 from tests.released.releases import LAST_RELEASE
@@ -87,3 +87,24 @@ def test_an_actor_waits_for_one_of_the_last_release_and_exchanges_events(
             old.end()
     assert "WARNING" not in old.text
     assert warnings_in(caplog) == []
+
+
+@pytest.mark.parametrize("how", ["terminate", "kill"])
+def test_only_the_crash_of_a_source_of_the_last_release_gives_a_warning(
+    package_of, broker_url, tmp_path, caplog, how
+):
+    (tmp_path / "app.py").write_text(ROLES)
+    (tmp_path / "old.yaml").write_text("{name: S, roles: {source: app.Echo}}")
+    environment = {"PYTHONPATH": package_of(LAST_RELEASE), "ROLEML_BROKER": broker_url}
+    actors = Actors()
+    actors.broker = broker_url
+    listener = listen(actors)
+    with listener.base, Program(tmp_path, "roleml", "run", "old.yaml", **environment) as old:
+        assert listener.numbers(1) == ["back"]
+        getattr(old, how)()
+        old.end()
+        wait_until(
+            lambda: listener.base._mailbox.is_down("S") and not listener.base.report()["subscriptions"]
+        )
+    expected = ["L/listener may have missed events of S/source.news"] if how == "kill" else []
+    assert [text.partition(";")[0] for text in warnings_in(caplog)] == expected

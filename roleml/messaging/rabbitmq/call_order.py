@@ -1,49 +1,117 @@
 """The order between the tasks and the service requests that one role sends to another.
 
-They use different queues, and a `Window` holds tasks back in the broker. So a service request names the task
-that it follows, unless that has its result. The receiver keeps the request until this task has arrived.
+They use different queues, and tasks can be held up: in the broker, in a `Backlog`, or behind a trial. So each
+service request names its caller's last task without a result. The receiver keeps the request until that task
+has arrived, and no task of the caller is held up. This also holds for a new process, which gets the tasks
+again.
 """
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from roleml.messaging.envelope import Address
 from roleml.messaging.rabbitmq.connection import Connection
+from roleml.messaging.rabbitmq.headers import FOLLOWS
+from roleml.messaging.rabbitmq.publisher import Outgoing
 from roleml.messaging.rabbitmq.redeliveries import Ledger
 from roleml.messaging.rabbitmq.validation import Incoming
 
-#: The header with the id of that task.
-FOLLOWS = "follows"
 #: If the queue of tasks is silent for this time, the task must have been deleted. No chunk takes longer.
 SILENCE_S = 30.0
+#: The interval of checks on the waiting requests. A role that does not receive its tasks yet gets this time.
+CHECK_S = 1.0
 
 #: (calling role, called role)
 Roles = tuple[Address, Address]
 
 
+@dataclass(slots=True)
+class _Sent:
+    """The tasks from one role to another."""
+
+    #: by id, in the order sent
+    unfinished: dict[str, Outgoing]
+    last: Outgoing
+
+
+class SentTasks:
+    """The tasks of an actor that have no result yet. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        #: read only
+        self.by_roles: dict[Roles, _Sent] = {}
+
+    def add(self, roles: Roles, task: Outgoing) -> None:
+        with self._lock:
+            sent = self.by_roles.get(roles)
+            if sent is None:
+                sent = self.by_roles[roles] = _Sent({}, task)
+            sent.unfinished[task.headers["id"]] = sent.last = task
+
+    def remove(self, roles: Roles, task_id: str) -> None:
+        """Forget a task that has ended. Other ids are ignored."""
+        with self._lock:
+            sent = self.by_roles.get(roles)
+            if sent is not None and sent.unfinished.pop(task_id, None) and not sent.unfinished:
+                del self.by_roles[roles]
+
+    def name_last_task(self, roles: Roles, request: Outgoing) -> None:
+        """Let a service request follow the last task, apart from those that other threads still upload."""
+        with self._lock:
+            sent = self.by_roles.get(roles)
+            for task_id, task in reversed(sent.unfinished.items()) if sent else ():
+                if task.published:
+                    request.headers[FOLLOWS] = task_id
+                    return
+
+    def may_resend(self, roles: Roles, task_id: str) -> bool:
+        """Return false for a returned task that has ended, or that a later one has overtaken."""
+        with self._lock:
+            sent = self.by_roles.get(roles)
+            return sent is not None and task_id in sent.unfinished and sent.last.returned
+
+
 class EarlyRequests:
     """The service requests that have overtaken a task on the way to an actor. For the consuming thread."""
 
-    def __init__(self, ledger: Ledger, connection: Connection, deliver: Callable[[Incoming], None]) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        connection: Connection,
+        deliver: Callable[[Incoming], None],
+        has_held_up_task: Callable[[Roles], bool],
+    ) -> None:
         self._ledger = ledger
         self._connection = connection
         self._deliver = deliver
+        self._has_held_up_task = has_held_up_task
         self.waiting: dict[Roles, deque[Incoming]] = {}
-        #: role that receives tasks -> the consumer tag of their queue
-        self._consumer_tags: dict[str, str] = {}
+        #: role with tasks -> the consumer tag of their queue, or None before it receives them
+        self._consumer_tags: dict[str, str | None] = {}
         self._silent_since_s: dict[Roles, float] = {}
         self._has_timer = False
 
+    def declare(self, role: str) -> None:
+        """Record that a role has tasks. It comes into service a moment before it is opened for them."""
+        self._consumer_tags.setdefault(role, None)
+
     def open(self, role: str, consumer_tag: str) -> None:
-        """Record that a role receives its tasks. Until then, its services do not wait for them."""
+        """Record that a role receives its tasks."""
         self._consumer_tags[role] = consumer_tag
 
     def close(self, role: str) -> None:
         """Record that a role receives no further tasks, and deliver its requests."""
         self._consumer_tags.pop(role, None)
+        self.advance()
+
+    def advance(self) -> None:
+        """Deliver the requests whose tasks have started."""
         for roles in list(self.waiting):
             self._advance(roles)
 
@@ -65,28 +133,32 @@ class EarlyRequests:
     def release(self, request: Incoming) -> None:
         """Deliver the first waiting request of two roles, since the task that it follows is gone."""
         roles = request.envelope.source, request.envelope.target
-        if roles in self.waiting and self.waiting[roles][0] is request:
+        if roles in self.waiting and self.waiting[roles][0] is request and not self._has_held_up_task(roles):
             self._deliver(self.waiting[roles].popleft())
             self._advance(roles)
 
     def _advance(self, roles: Roles) -> None:
         requests = self.waiting[roles]
-        is_silent = time.monotonic() - self._silent_since_s[roles] >= SILENCE_S
-        while requests and (is_silent or not self._is_early(requests[0])):
+        while requests and not self._is_early(requests[0], roles):
             self._deliver(requests.popleft())
         if not requests:
             del self.waiting[roles], self._silent_since_s[roles]
 
-    def _is_early(self, request: Incoming) -> bool:
-        envelope, task_id = request.envelope, request.headers.get(FOLLOWS)
-        if not isinstance(task_id, str) or envelope.target[1] not in self._consumer_tags:
+    def _is_early(self, request: Incoming, roles: Roles) -> bool:
+        (caller, _), (_, role) = roles
+        task_id = request.headers.get(FOLLOWS)
+        if not isinstance(task_id, str):
             return False
-        return not self._ledger.has_arrived((envelope.source[0], task_id))
+        if role in self._consumer_tags and not self._ledger.has_arrived((caller, task_id)):
+            limit_s = CHECK_S if self._consumer_tags[role] is None else SILENCE_S
+            if time.monotonic() - self._silent_since_s[roles] < limit_s:
+                return True
+        return self._has_held_up_task(roles)
 
     def _set_timer(self) -> None:
         if self.waiting and not self._has_timer:
             self._has_timer = True
-            self._connection.after(SILENCE_S / 10, self._check_silence)
+            self._connection.after(CHECK_S, self._check_silence)
 
     def _check_silence(self) -> None:
         self._has_timer = False

@@ -73,7 +73,7 @@ class Consumer:
         self._operations = operations
         self._inquiries = inquiries
         operations.owner = inbound.lost_requests.queues = self
-        inbound.orphans.check_drained = self._check_queue_drained
+        inbound.orphans.check_drained = inbound.tasks.check_drained = self._check_queue_drained
         inquiries.on_silence = self.bind_again
         self._lock = threading.Lock()
         self._endpoints: dict[str, Endpoint] = {}
@@ -116,6 +116,9 @@ class Consumer:
             has_tasks = name not in self._open and bool(self._endpoints.get(name, _NOTHING).tasks)
             self._open.add(name)
         if has_tasks:
+            if name != OWN_ENDPOINT:  # immediately, since the operation may wait for others
+                _, tag = self._queue_and_tag(name, Kind.TASK)
+                self._connection.post(self._inbound.early_requests.open, name, tag)
             self._operations.run(lambda admin: self._consume_tasks(admin, name), self._stop)
 
     def unbind(self, name: str, *, keep_tasks: bool) -> None:
@@ -378,6 +381,8 @@ class Consumer:
             label=self._connection.label,
         )
         if endpoint.services and not old.services and name != OWN_ENDPOINT:
+            if endpoint.tasks:
+                self._inbound.early_requests.declare(name)
             queue, tag = self._queue_and_tag(name, Kind.SERVICE)
             if not self._consumes(tag):
                 take = self._prepare(queue, tag, has_window=False)
@@ -393,7 +398,6 @@ class Consumer:
         # On a cluster, this queue has no chunks, but its whole tasks compete with them.
         has_window = not self._connection.on_cluster or self._process.line.is_unsteady
         take = self._prepare(queue, tag, has_window=has_window, schedule=partial(self._admit_more_tasks, tag))
-        self._inbound.early_requests.open(name, tag)
         declared = yield partial(admin.queue_declare, queue, passive=True)
         self._inbound.tasks.expect(tag, declared.method.message_count, is_open=True)
         yield from consume(self._channel, queue, take, consumer_tag=tag)

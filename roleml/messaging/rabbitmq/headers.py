@@ -15,6 +15,7 @@ from roleml.shared.accounting.notes import note_from_text, note_to_text
 from roleml.shared.printable import printable
 
 __all__ = [
+    "FOLLOWS",
     "PLAIN",
     "MalformedError",
     "Properties",
@@ -27,9 +28,12 @@ __all__ = [
 #: Limits for a text, and for ``actor/endpoint``. Both are used in routing keys and short strings of AMQP,
 #: which have at most 255 bytes.
 MAX_TEXT_BYTES, MAX_ADDRESS_BYTES = 255, 240
+#: The header of a service request with the id of the task that it follows: see `call_order`.
+FOLLOWS = "follows"
 #: The headers of a message that consists of its envelope and a body.
 PLAIN = frozenset(
-    ("kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost", "boot")
+    {"kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost"}
+    | {"boot", FOLLOWS}
 )
 
 

@@ -15,12 +15,12 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.mailbox import EXPLAIN
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.call_order import FOLLOWS, EarlyRequests
+from roleml.messaging.rabbitmq.call_order import EarlyRequests
 from roleml.messaging.rabbitmq.chunks import Chunks, TransferError
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.handover import Handover
-from roleml.messaging.rabbitmq.headers import MalformedError
+from roleml.messaging.rabbitmq.headers import FOLLOWS, MalformedError
 from roleml.messaging.rabbitmq.inquiries import MOST_IDS, OVERDUE, OVERDUE_KIND
 from roleml.messaging.rabbitmq.large_bodies import (
     has_transfer,
@@ -78,7 +78,8 @@ class Inbound:
             trials,
             callers_repeat_tasks=callers_repeat_tasks,
         )
-        self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver)
+        self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver, self.tasks.holds_up)
+        self.tasks.on_started = self.early_requests.advance
         self.lost_requests = LostRequests(ledger, outbound, connection, self.early_requests)
         self.orphans = Orphans(self._chunks, process_chunks, ledger, outbound, connection)
         self.redelivered = 0

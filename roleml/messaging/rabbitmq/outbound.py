@@ -17,7 +17,7 @@ from roleml.messaging.envelope import Address, Answer, Envelope, Failure, Failur
 from roleml.messaging.filters import Stamps
 from roleml.messaging.progress import TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.call_order import FOLLOWS, Roles
+from roleml.messaging.rabbitmq.call_order import SentTasks
 from roleml.messaging.rabbitmq.chunks import (
     FAST_FROM_BYTES,
     LARGEST_BYTES,
@@ -109,9 +109,7 @@ class Outbound:
         #: the uploads that a cancellation stops: by the id of a task, and by the request of a result
         self._cancellable = WeakValueDictionary[str | tuple[str, str], _Upload]()
         self._leaving_lock = threading.Lock()
-        #: the last task between two roles, until its result; see `call_order`
-        self._last_tasks: dict[Roles, Outgoing] = {}
-        self._last_tasks_lock = threading.Lock()
+        self._sent_tasks = SentTasks()
         self.inquiries = Inquiries(name, publisher, monitor, consuming, self._return)
         self.record_sign_of_life = monitor.record_sign_of_life
         self.record_speaker = monitor.record_speaker
@@ -219,11 +217,8 @@ class Outbound:
         """Drop the records of a message that its target no longer needs."""
         self.inquiries.pending.pop(request_id, None)
         self._uploads.release(target[0], request_id)
-        if self._last_tasks:
-            with self._last_tasks_lock:
-                task = self._last_tasks.get((source, target))
-                if task is not None and task.headers["id"] == request_id:
-                    del self._last_tasks[source, target]
+        if self._sent_tasks.by_roles:
+            self._sent_tasks.remove((source, target), request_id)
 
     def ask_whether_connected(self, actor: str, take_answer: Callable[[bool], None]) -> None:
         """Ping an actor. The answer comes in the consuming connection's thread."""
@@ -253,10 +248,9 @@ class Outbound:
         )
         if kind is Kind.TASK:
             message.on_confirm = partial(self._tell_kept, message)
-            with self._last_tasks_lock:
-                self._last_tasks[envelope.source, envelope.target] = message
-        elif kind is Kind.SERVICE and self._last_tasks:
-            self._name_earlier_task(message, (envelope.source, envelope.target))
+            self._sent_tasks.add((envelope.source, envelope.target), message)
+        elif kind is Kind.SERVICE and self._sent_tasks.by_roles:
+            self._sent_tasks.name_last_task((envelope.source, envelope.target), message)
         elif kind is Kind.RESULT:
             request = _request_of(message)
             task = self._ledger.held(request)
@@ -268,13 +262,6 @@ class Outbound:
             elif not ahead and len(frame) <= SMALL_REPLY_BYTES and self._ledger.is_running(request):
                 message.persistent = False
         return message
-
-    def _name_earlier_task(self, request: Outgoing, roles: Roles) -> None:
-        """Let the first service request after a task follow it. Later requests follow this one."""
-        with self._last_tasks_lock:
-            task = self._last_tasks.get(roles)
-            if task is not None and task.published:  # otherwise, another thread is still uploading it
-                request.headers[FOLLOWS] = self._last_tasks.pop(roles).headers["id"]
 
     def _tell_kept(self, task: Outgoing) -> None:
         """Tell the actor that the broker has stored a task."""
@@ -304,11 +291,10 @@ class Outbound:
         """Send a returned message again, unless it is a task that was cancelled or overtaken meanwhile."""
         envelope = message.envelope
         assert envelope is not None
-        if envelope.kind is Kind.TASK:
-            last_task = self._last_tasks.get((envelope.source, envelope.target))
-            if envelope.id not in self.inquiries.pending or last_task is None or not last_task.returned:
-                self._return(message, Absence.NOT_BOUND)
-                return
+        roles = envelope.source, envelope.target
+        if envelope.kind is Kind.TASK and not self._sent_tasks.may_resend(roles, envelope.id):
+            self._return(message, Absence.NOT_BOUND)
+            return
         message.confirmed = False
         self._publish(message)
 

@@ -30,13 +30,15 @@ from __future__ import annotations
 import logging
 import weakref
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from roleml.messaging.budget import ExcessBody
 from roleml.messaging.envelope import Envelope
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.call_order import Roles
 from roleml.messaging.rabbitmq.chunks import Chunks, Transfer, TransferError
 from roleml.messaging.rabbitmq.connection import Connection, Timer
 from roleml.messaging.rabbitmq.handover import Handover
@@ -55,6 +57,7 @@ from roleml.messaging.rabbitmq.redeliveries import (
     Acks,
     Decision,
     Held,
+    Key,
     Ledger,
     Line,
 )
@@ -105,6 +108,10 @@ class ArrivingTasks:
         self._line = line
         self._trials = trials
         self._callers_repeat_tasks = callers_repeat_tasks
+        #: called when tasks that were held up have started
+        self.on_started: Callable[[], None] = lambda: None
+        #: finds out whether all messages from the queue with a consumer tag have arrived
+        self.check_drained: Callable[[str, Callable[[bool], None]], None] = lambda _, answer: answer(False)
         self._backlogs: dict[str, Backlog] = {}
         #: consumer tag -> the last body from that queue for which neither the budget nor the disk had room
         self._last_excess: dict[str, weakref.ref[ExcessBody]] = {}
@@ -151,8 +158,11 @@ class ArrivingTasks:
         if decision is Decision.COUNT or decision is Decision.REQUEUE:
             self._replace_by_copy(task, partial(acks.release, tags), has_died=decision is Decision.COUNT)
             if backlog is not None:
-                backlog.expect_copy(envelope)
+                backlog.copies[task.request] = envelope
             return
+        is_outdated_copy = decision is Decision.DROP and not self._ledger.has_arrived(task.request)
+        if backlog is not None and not is_outdated_copy:
+            backlog.copies.pop(task.request, None)
         complete = task = task.within_budget()
         if has_transfer(headers) and not is_kept(headers):
             try:
@@ -203,9 +213,19 @@ class ArrivingTasks:
         must_wait = self._trials.is_active and task.envelope.target[1] != topology.OWN_ENDPOINT
         if must_wait or crashes >= SUSPECT_CRASHES:
             send_copy = partial(self._outbound.requeue, released=None)
-            self._trials.add(Candidate(task, crashes, self._ledger, self._handover.deliver, send_copy))
+            self._trials.add(Candidate(task, crashes, self._ledger, self._start_after_trial, send_copy))
         else:
             self._handover.deliver(task)
+
+    def _start_after_trial(self, task: Incoming) -> None:
+        self._handover.deliver(task)
+        self._connection.after(0.0, self.on_started)  # after the other tasks whose wait ends with this one
+
+    def holds_up(self, roles: Roles) -> bool:
+        """Return true if a task from one role to another waits in a backlog, or for a trial."""
+        behind_trial = (each.task.envelope for each in self._trials.waiting if each.held)
+        in_backlogs = (task for each in self._backlogs.values() if each.is_open for task in each.envelopes())
+        return any((task.source, task.target) == roles for task in chain(behind_trial, in_backlogs))
 
     def _with_body(self, task: Incoming, chunks: Chunks, decision: Decision) -> tuple[Incoming, list[int]]:
         """Return a task with its body or a reference to the spare copy, and the deliveries of its chunks.
@@ -292,7 +312,10 @@ class ArrivingTasks:
         backlog = self._backlogs.get(consumer_tag)
         if backlog is None:
             backlog = self._backlogs[consumer_tag] = Backlog(
-                self._connection, partial(self._let_go, consumer_tag)
+                self._connection,
+                self._ledger,
+                partial(self.check_drained, consumer_tag),
+                partial(self._let_go, consumer_tag),
             )
         backlog.expect(number, is_open=is_open)
 
@@ -319,8 +342,10 @@ class ArrivingTasks:
 
     def _let_go(self, consumer_tag: str) -> None:
         backlog = self._backlogs.pop(consumer_tag)
+        backlog.is_open = False
         for task in backlog.take_in_order():
             self._start(task)
+        self.on_started()
 
 
 def _count_in(headers: Mapping[str, Any], name: str) -> int:
@@ -335,7 +360,7 @@ def _counted(task: Incoming, name: str) -> Incoming:
     return task._replace(headers={**task.headers, name: _count_in(task.headers, name) + 1})
 
 
-#: The longest pause within a backlog. After that, its tasks are delivered. Slow lines cause pauses.
+#: After this pause within a backlog, its missing messages are searched. Slow lines cause pauses.
 BACKLOG_STALLED_S = 15.0
 
 
@@ -345,38 +370,46 @@ class Backlog:
     Then ``complete()`` is called once. Everything runs in the connection's thread.
     """
 
-    def __init__(self, connection: Connection, complete: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        ledger: Ledger,
+        check_drained: Callable[[Callable[[bool], None]], None],
+        complete: Callable[[], None],
+    ) -> None:
         self._connection = connection
+        self._ledger = ledger
+        self._check_drained = check_drained
         self._complete = complete
+        #: the messages that were in the queue, and have not arrived; it falls below 0 with later ones
         self._missing = 0
-        self._is_open = False
+        self.is_open = False
         #: the number of messages that it has waited for on each of the last connections
         self._expected = deque[int](maxlen=MOST_FULL_DOWNLOADS)
         self._timer: Timer | None = None
         #: how often each task was requeued, and the task
         self._tasks: list[tuple[int, Incoming]] = []
-        #: the tasks whose copies have not arrived yet
-        self._copies: dict[Envelope, None] = {}
+        #: the tasks whose copies have not arrived yet. Any number of new tasks may be ahead of those.
+        self.copies: dict[Key, Envelope] = {}
 
     def expect(self, number: int, *, is_open: bool) -> None:
         """Wait for this number of messages."""
         is_stuck = len(self._expected) == MOST_FULL_DOWNLOADS and number >= max(self._expected)
         self._expected.append(number)
+        self._missing, self.is_open = number, is_open
         if is_stuck and self._tasks:  # the line breaks too early, until some tasks have left the queue
-            number = 0
-        self._missing, self._is_open = number, is_open
+            self.stop_waiting()
+            return
         if number:
             self._look_later()
         self._end_if_complete()
 
-    def expect_copy(self, task: Envelope) -> None:
-        """Wait for one more message: the copy that replaces the task which is arriving."""
-        self._missing += 1
-        self._copies[task._replace(note=None)] = None  # the note changes when a large body arrives
-
     def add(self, task: Incoming, requeued: int) -> None:
-        self._copies.pop(task.envelope._replace(note=None), None)
         self._tasks.append((requeued, task))
+
+    def envelopes(self) -> Iterator[Envelope]:
+        """Return the tasks that wait here, or whose copies are on the way."""
+        return chain(self.copies.values(), (task.envelope for _, task in self._tasks))
 
     def take_in_order(self) -> list[Incoming]:
         """Remove and return the tasks as they were sent: the most often requeued are the oldest."""
@@ -386,10 +419,11 @@ class Backlog:
     def stop_waiting(self) -> None:
         """Go on without the messages that have not arrived yet."""
         self._missing = 0
+        self.copies.clear()
         self._end_if_complete()
 
     def open(self) -> None:
-        self._is_open = True
+        self.is_open = True
         self._end_if_complete()
 
     def count(self) -> None:
@@ -399,9 +433,8 @@ class Backlog:
 
     def cancel(self, cancellation: Envelope) -> list[Envelope]:
         """Remove a cancelled task. Return its other calls with the same key, which are removed, too."""
-        waiting = [*self._copies, *(task.envelope for _, task in self._tasks)]
-        same = [task for task in waiting if _is_same_task(task, cancellation)]
-        self._copies = {task: None for task in self._copies if task not in same}
+        same = [task for task in self.envelopes() if _is_same_task(task, cancellation)]
+        self.copies = {key: task for key, task in self.copies.items() if task not in same}
         self._tasks = [each for each in self._tasks if each[1].envelope not in same]
         return [task for task in same if task.id != cancellation.id]
 
@@ -411,18 +444,31 @@ class Backlog:
         look = partial(self._look, self._missing)
         self._timer = self._connection.after(BACKLOG_STALLED_S, look)
 
+    @property
+    def _is_waiting(self) -> bool:
+        return self._missing > 0 or bool(self.copies)
+
     def _look(self, missing: int) -> None:
-        """Stop waiting if no messages arrive, since they may have been deleted."""
-        if self._missing <= 0:
+        """Stop waiting for messages that have been deleted.
+
+        The question to the broker is also a round trip, which a broken connection does not complete.
+        """
+
+        def conclude(is_drained: bool) -> None:
+            is_silent = self._missing == missing and self._connection.is_open
+            if self._is_waiting and (is_drained or is_silent):
+                self.stop_waiting()
+
+        if not self._is_waiting:
             return
-        if self._missing < missing:
-            self._look_later()
-        else:
-            self.stop_waiting()
+        self._look_later()
+        is_arriving = 0 < self._missing < missing
+        if not is_arriving and self._ledger.requeuing.isdisjoint(self.copies):
+            self._check_drained(conclude)
 
     def _end_if_complete(self) -> None:
-        if self._is_open and self._missing <= 0:
-            self._is_open = False
+        if self.is_open and not self._is_waiting:
+            self.is_open = False
             self._complete()
 
 

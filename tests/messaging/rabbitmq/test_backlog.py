@@ -138,6 +138,41 @@ def test_tasks_start_in_the_order_sent_however_many_of_them_each_process_gave_ba
     assert tasks(consume(queue, 2 * len(queue))) == sent
 
 
+def after_a_crash() -> tuple[Place, list[Stored]]:
+    """Return a process that has got two tasks of its predecessor and three new ones, and its two copies."""
+    place = Place("b")
+    place.inbound.tasks.expect("c", 2, is_open=True)
+    for task_id in "12":
+        place.receive(Envelope(Kind.TASK, task_id, ("a", "x"), ("b", "role"), "work"), redelivered=True)
+    for task_id in "345":
+        receive(place, Kind.TASK, task_id)
+    return place, [(copy.headers["id"], copy.headers) for copy in place.sent]
+
+
+@pytest.mark.parametrize("delay", ["none", "unconfirmed", "disconnected"])
+def test_new_tasks_do_not_overtake_those_of_a_crashed_process(delay: str) -> None:
+    place, copies = after_a_crash()
+    if delay == "disconnected":
+        for copy in place.sent:
+            copy.settle()
+        place.is_open = False
+    for _ in range(3 * (delay != "none")):
+        place.wait()
+    assert tasks(place) == []
+    for task_id, headers in copies:
+        place.receive(Envelope(Kind.TASK, task_id, ("a", "x"), ("b", "role"), "work"), **headers)
+    assert tasks(place) == list("12345")
+
+
+def test_tasks_do_not_wait_for_purged_copies_while_new_ones_keep_arriving() -> None:
+    place, _ = after_a_crash()
+    for copy in place.sent:
+        copy.settle()
+    place.inbound.tasks._backlogs["c"]._check_drained = lambda answer: answer(True)
+    place.wait()
+    assert tasks(place) == list("345")
+
+
 def test_a_task_that_makes_progress_keeps_its_place_through_several_deaths(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -43,11 +43,57 @@ def test_nothing_waits_for_a_role_that_receives_no_tasks(bob: Place) -> None:
     assert bob.ids == ["service", "later"]
 
 
-@pytest.mark.parametrize("has_result", [False, True])
-def test_a_request_names_only_a_task_without_a_result(has_result: bool) -> None:
+@pytest.mark.parametrize(("finished", "followed"), [("", "2"), ("1", "2"), ("2", "1"), ("12", None)])
+def test_each_request_names_the_last_task_without_a_result(finished: str, followed: str | None) -> None:
     alice, body = Place("alice"), Codec().encode(None)
-    alice.outbound.send([TASK], body)
-    if has_result:
-        alice.outbound.settle(Envelope(Kind.RESULT, TASK.id, TASK.target, TASK.source, TASK.channel))
-    alice.outbound.send([SERVICE], body)
-    assert alice.sent[-1].headers.get("follows") == (None if has_result else TASK.id)
+    for task_id in "12":
+        alice.outbound.send([TASK._replace(id=task_id)], body)
+    for task_id in finished:
+        alice.outbound.settle(Envelope(Kind.RESULT, task_id, TASK.target, TASK.source, TASK.channel))
+    for _ in range(2):
+        alice.outbound.send([SERVICE], body)
+        assert alice.sent[-1].headers.get("follows") == followed
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_request_waits_for_the_tasks_in_a_backlog(bob: Place, is_cancelled: bool) -> None:
+    bob.inbound.tasks.expect("tasks", 3 + is_cancelled, is_open=True)
+    bob.receive(TASK._replace(id="first"), consumer="tasks")
+    bob.receive(TASK, consumer="tasks")
+    if is_cancelled:
+        bob.receive(TASK._replace(kind=Kind.CANCEL), consumer="tasks")
+    assert "service" not in bob.ids
+    bob.receive(TASK._replace(id="other", source=("carol", "me")), consumer="tasks")
+    calls = [envelope.id for envelope, _ in bob.delivered if envelope.kind is not Kind.CANCEL]
+    assert calls == ["first", *["task"] * (not is_cancelled), "other", "service"]
+
+
+def test_a_request_waits_for_a_task_behind_a_trial(bob: Place) -> None:
+    bob.receive(TASK._replace(id="suspect"), consumer="tasks", crashes=2)
+    bob.receive(TASK, consumer="tasks")
+    bob.wait()
+    bob.receive(TASK._replace(id="suspect"), consumer="tasks", crashes=2, trial="alone")
+    bob.wait()
+    bob.wait()
+    assert bob.ids == ["suspect"]
+    bob.ledger.finish(("alice", "suspect"))
+    bob.wait()
+    bob.wait()
+    assert bob.ids == ["suspect", "task", "service"]
+
+
+@pytest.mark.parametrize("opens", [True, False])
+def test_a_request_waits_briefly_for_a_role_that_is_starting(
+    opens: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(call_order, "CHECK_S", 1000.0)
+    bob = Place("bob")
+    bob.inbound.early_requests.declare("role")
+    bob.receive(SERVICE, follows=TASK.id)
+    assert not bob.ids
+    if opens:
+        bob.inbound.early_requests.open("role", "tasks")
+    monkeypatch.setattr(call_order, "CHECK_S", 0.0)
+    bob.wait()
+    bob.receive(TASK, consumer="tasks")
+    assert bob.ids == (["task", "service"] if opens else ["service", "task"])
