@@ -58,8 +58,10 @@ class SentTasks:
         """Forget a task that has ended. Other ids are ignored."""
         with self._lock:
             sent = self.by_roles.get(roles)
-            if sent is not None and sent.unfinished.pop(task_id, None) and not sent.unfinished:
-                del self.by_roles[roles]
+            if sent is not None:
+                sent.unfinished.pop(task_id, None)
+                if not sent.unfinished:
+                    del self.by_roles[roles]
 
     def name_last_task(self, roles: Roles, request: Outgoing) -> None:
         """Let a service request follow the last task, apart from those that other threads still upload."""

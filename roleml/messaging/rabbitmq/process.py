@@ -312,7 +312,7 @@ class Process:
         if lacks_body or envelope.source[0] in self._large_events.waiting:
             self._large_events.deliver(event)
         else:
-            self.subscriptions.deliver(envelope, headers, Body.from_frame(frame))
+            self.subscriptions.deliver(envelope, headers, event.to_body())
 
     def _take_presence(self, headers: Mapping[str, Any]) -> None:
         actor, state, boot = (headers.get(key) for key in ("actor", "state", "boot"))
