@@ -163,7 +163,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
     `sample` has the submitter's data, if there are any.
     """
     from roleml.experiments.checks.inputs import input_warnings
-    from roleml.experiments.checks.trial import model_warnings, try_model_on_cpu
+    from roleml.experiments.checks.trial import features_for_sample, model_warnings, try_model_on_cpu
     from roleml.library.models.arrays import named
 
     short = experiment.short
@@ -187,6 +187,7 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
             logger.warning("%s", text)
         if model is not None and plan.options.model is not None:
             description = replace(description, parameter_names=list(named(model.get_params())))
+        description = replace(description, sample_features=features_for_sample(plan, description, sample))
     for text in sample.transform_warnings() if sample else ():
         warn_once(logger, text)
     _log_leaks(sample)

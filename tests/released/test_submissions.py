@@ -115,7 +115,8 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("wait_for_lost", {"architecture": "async", "wait_for_lost": True}),
     ("nesterov", {"algorithm": {"type": "fedavgm", "options": {"nesterov": True}}}),
     ("local layers", {"model": "some/model", "text": "a", "algorithm": keeping("*.score")}),
-    ("answers and messages", {"model": "some/model", "text": "a", "target": "label", "task": "text"}),
+    ("answers and messages", {"model": "./chat", "text": "a", "target": "label", "task": "text"}),
+    ("whole answers", {"model": "./reasoner", "text": "a", "target": "label", "task": "text"}),
     ("stored streams", {**LINEAR, "reader": "released_readers.Finite"}),
     ("secret augmentation", {**LINEAR, "reader": "released_readers.Noisy", "epsilon": 8, "of": "records"}),
     (
@@ -128,7 +129,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED: set[str] = {"whole answers"}
 
 
 @pytest.fixture(autouse=True)
@@ -153,6 +154,10 @@ def judge(package: str, run_count: int) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.extra
 def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
+    from tests.federated.chat_models import TEMPLATE, write_language_model  # needs transformers
+
+    write_language_model(Path("chat"))
+    write_language_model(Path("reasoner"), TEMPLATE.replace("{% endif", "<think> {% endif"))
     federated.train("mlp", "t.csv", clients=1, rounds=1, output="first", quiet=True)
     runs = [("accepted", options) for options in ACCEPTED]
     runs += [(f"later RoleML for .*{feature}", options) for feature, options in REFUSED]
@@ -175,9 +180,10 @@ def test_an_old_machine_never_ignores_a_new_option(package_of) -> None:
     has_feature = "accepted|is not allowed here, and the run is not signed"
     _, *lines = judge(package_of(LAST_RELEASE), len(runs))
     for (answer, options), line in zip(runs, lines, strict=True):
-        needs_own_code = options.get("model") == "some/model" or "released_readers" in options.get(
-            "reader", ""
-        )
+        needs_own_code = options.get("model") in (
+            "some/model",
+            "./chat",
+        ) or "released_readers" in options.get("reader", "")
         assert re.search(refusals.get(answer, has_feature if needs_own_code else "accepted"), line), options
 
 

@@ -58,6 +58,8 @@ def needed_features(
         "local_steps": has_local_steps(config),
     }
     features = [feature for feature, needed in is_needed.items() if needed]
+    if sampled is not None:
+        features += sampled.sample_features
     features += _later_round_options(value_at(short, FEDERATED) or {})
     if PEER in map(class_of, roles):  # the observer passes these on, also in a handwritten configuration
         for name in ("at_least", "deadline_s"):

@@ -106,6 +106,8 @@ class Trial:
     sample_arguments: Mapping[str, Any] | None
     earlier: Inherited | None
     starts_from_safetensors: bool
+    #: True if the run continues from checkpoints
+    is_resumed: bool = False
 
     @cached_property
     def specimen(self) -> Specimen:

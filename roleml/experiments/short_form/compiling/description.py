@@ -112,6 +112,8 @@ class Description:
     parameter_names: Sequence[str] | None = field(default=None, repr=False, compare=False)
     #: the `RoundShape` of the architecture, if one has built the roles
     round_shape: str = field(default="", repr=False, compare=False)
+    #: the features that sites need to train the model on data like the submitter's sample
+    sample_features: Sequence[str] = field(default=(), repr=False, compare=False)
 
     @staticmethod
     def of_handwritten(config: Any) -> Description:

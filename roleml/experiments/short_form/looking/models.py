@@ -100,6 +100,7 @@ def trial_of(plan: Plan) -> Trial:
         sample_arguments=None if plan.sample_format is None else plan.sample_format.module_arguments,
         earlier=None if plan.earlier is None else plan.earlier.inherited,
         starts_from_safetensors=str(start_file).endswith(".safetensors"),
+        is_resumed=plan.stored.data is not None,
     )
 
 

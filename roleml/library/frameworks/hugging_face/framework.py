@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from roleml.library.frameworks.arguments import STEP_ARGUMENTS, for_predicting
+from roleml.library.data.data import Data
+from roleml.library.frameworks.arguments import STEP_ARGUMENTS, Argument, for_predicting
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.torch_modules import differs_from_frozen_checksum, frozen_checksum
 from roleml.library.frameworks.trial import Arguments, Trial
 from roleml.library.models.recognition import is_keras_model
 from roleml.shared.errors import option_error
 from roleml.shared.named import with_objects
+
+logger = logging.getLogger("roleml.data")
 
 #: Before a run, at most so many conversations are tokenised, to count the answers that are cut off.
 _MOST_CHECKED_ROWS = 2000
@@ -24,6 +28,7 @@ class Pretrained(Framework):
         **Framework.arguments,
         **for_predicting("name", "task", "outputs", "rank", "layers", "max_tokens", "dtype", "images"),
         **STEP_ARGUMENTS,
+        "whole_answers": Argument(is_guess=True),
     }
     saves_safetensors = True
     nests_arguments = False
@@ -70,15 +75,32 @@ class Pretrained(Framework):
                 "as the columns 'text' and 'target' of a table. A 'schema' needs 'conversations: true'",
             )
         trial.refuse({"loss", "fit", "evaluate", "scale_target"}, "on a pretrained model with adapters")
+        # the decisions of a run that 1.0.0 has begun lack this key
+        if schema.conversations and trial.is_resumed and trial.stored.get("whole_answers", False) is False:
+            source["whole_answers"] = False
         return source | trial.task_arguments | trial.training_arguments | dict(trial.options.model_args or {})
 
     def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:
         data = trial.data
         if data is None or not data.schema.conversations or data.schema.task != "text":
             return
-        rows = data.indices("train")
-        checked = rows[:: math.ceil(len(rows) / _MOST_CHECKED_ROWS)]
-        yield from model.describe_answers(data.source.take(checked))
+        yield from model.describe_answers(_checked_rows(data, "train"))
+
+    def features_for_sample(self, trial: Trial, arguments: Arguments, sample: Data | None) -> list[str]:
+        if not trial.schema.conversations or trial.schema.task != "text":
+            return []
+        name = str(arguments.get("name") or getattr(trial.definition, "name_or_path", ""))
+        try:
+            from roleml.library.frameworks.hugging_face.tokens import divides_conversations  # needs torch
+
+            is_needed = divides_conversations(name, None if sample is None else _checked_rows(sample, "all"))
+        except (ImportError, OSError):  # only the sites may have the model
+            logger.warning(
+                "this machine cannot load the model's tokenizer, so its chat template is not checked; a site "
+                "before RoleML 1.1.0 does not learn what the template removes, such as reasoning"
+            )
+            return []
+        return ["whole answers"] if is_needed else []
 
     def store(self, arguments: Arguments) -> dict[str, Any]:
         return super().store(arguments) | frozen_checksum(with_objects(arguments.get(self.model_key)))
@@ -93,3 +115,9 @@ class Pretrained(Framework):
         elif model is not None:
             arguments[self.model_key] = model
         return arguments | dict(model_args)
+
+
+def _checked_rows(data: Data, part: str) -> Any:
+    """Return the conversations of a part, or evenly spread ones if it has very many."""
+    rows = data.indices(part)
+    return data.source.take(rows[:: math.ceil(len(rows) / _MOST_CHECKED_ROWS)])

@@ -10,6 +10,7 @@ import logging
 import math
 import os
 import threading
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -32,7 +33,7 @@ from roleml.library.frameworks.hugging_face.adapters import (
     train_in_float32,
     warn_of_unmatched_layers,
 )
-from roleml.library.frameworks.hugging_face.answer_tokens import AnswerTokenizer, padded
+from roleml.library.frameworks.hugging_face.answer_tokens import AnswerTokenizer, EncodedConversation, padded
 from roleml.library.frameworks.hugging_face.tokens import Tokens
 from roleml.library.models.conversations import Conversation
 from roleml.library.models.observed import Observe, ObservedBatch
@@ -86,6 +87,7 @@ class PretrainedModel(SimpleTorchModel):
     applies_lr = trains_as_usual = True
     one_hot_axis = None
     __step_options = StepOptions()
+    __whole_answers = True
 
     def build_model(  # type: ignore[override]  # the options of this model
         self,
@@ -104,6 +106,7 @@ class PretrainedModel(SimpleTorchModel):
         precision: str | None = None,
         accumulate: int | None = None,
         max_grad_norm: float | None = None,
+        whole_answers: bool = True,
     ) -> tuple[nn.Module, Optimizer, nn.Module]:
         """Load a pretrained model and add LoRA adapters. Return the module, its optimiser and the loss.
 
@@ -121,7 +124,9 @@ class PretrainedModel(SimpleTorchModel):
             precision: `bf16` or `fp16`, for mixed precision in the training.
             accumulate: the number of batches for each step of the optimiser.
             max_grad_norm: the norm to which the gradients are clipped before each step.
+            whole_answers: False learns only what the chat template keeps of a conversation, as 1.0.0 did.
         """
+        self.__whole_answers = whole_answers
         self.skip_frozen = True
         self._task = task
         if isinstance(module, Named):
@@ -274,21 +279,38 @@ class PretrainedModel(SimpleTorchModel):
 
     def describe_answers(self, conversations: Sequence[Conversation]) -> Iterator[str]:
         """Yield notes on how these conversations are learnt. Raise ValueError if no answer would be."""
-        encoded = list(map(self._answers.encode, conversations))
+        encoded = self.__encode(conversations)
         limit = self._max_tokens
-        if not any(any(each.is_answer) for each in encoded):
+        if not any(each.has_answer() for each in encoded):
             raise ValueError("no message has the role 'assistant', so there are no answers to learn")
-        advice = f"write 'model_args: {{max_tokens: {max(len(each.ids) for each in encoded)}}}'"
-        if not any(any(each.is_answer[:limit]) for each in encoded):
+        longest = max(len(sequence.ids) for each in encoded for sequence in each.sequences)
+        advice = f"write 'model_args: {{max_tokens: {longest}}}'"
+        if not any(each.has_answer(end=limit) for each in encoded):
             raise ValueError(f"the limit of {limit} tokens cuts off all answers; {advice}")
         if self._base.tokenizer.chat_template:
             yield "the loss covers only the answers, within the model's chat template"
         else:
             yield "the loss covers only the answers, which follow their prompts on a new line"
-        cut = sum(any(each.is_answer[limit:]) for each in encoded)
+        if any(each.is_divided for each in encoded):
+            yield (
+                "the chat template changes a finished conversation, so answers are learnt one by one, each "
+                "after the prompt that 'predict' would give it"
+            )
+        cut = sum(each.has_answer(start=limit) for each in encoded)
         if cut:
             share = f"{cut:,} of {len(encoded):,} checked rows"
             yield f"the limit of {limit} tokens has cut off answers in {share}; to keep them, {advice}"
+
+    def __encode(self, conversations: Iterable[Conversation]) -> list[EncodedConversation]:
+        return [self._answers.encode(each, whole_answers=self.__whole_answers) for each in conversations]
+
+    def __lost_text_warning(self, kind: str) -> str:
+        """Return the warning that the training lacks a kind of text, such as "system messages"."""
+        if self.__whole_answers:
+            advice = "choose a model whose chat template has a place for it, or move it into other messages"
+        else:
+            advice = "this run keeps the rule with which it began, and a new run may learn it"
+        return f"the model's chat template leaves out {kind}, so the training lacks that text; {advice}"
 
     @property
     def _answers(self) -> AnswerTokenizer:
@@ -345,19 +367,18 @@ class PretrainedModel(SimpleTorchModel):
             tokens = self._inputs(samples)
             return tokens, tokens["attention_mask"].bool()
         limit = self._max_tokens
-        encoded = list(map(self._answers.encode, samples))
-        cut = sum(any(each.is_answer[limit:]) for each in encoded)
-        warning = "the length limit has cut off answers; raise 'max_tokens' in 'model_args'"
-        if cut >= floors().min_count:
-            warn_once(logger, warning)
-        elif cut:
-            warn_owner(warning)
-        rows = [each.ids[:limit] for each in encoded]
+        encoded = self.__encode(samples)
+        cut = sum(each.has_answer(start=limit) for each in encoded)
+        _warn_of_rows(cut, "the length limit has cut off answers; raise 'max_tokens' in 'model_args'")
+        for kind, count in sorted(Counter(kind for each in encoded for kind in each.lost).items()):
+            _warn_of_rows(count, self.__lost_text_warning(kind))
+        sequences = [sequence for each in encoded for sequence in each.sequences]
+        rows = [each.ids[:limit] for each in sequences]
         tokens = {
             "input_ids": padded(rows, self._base.tokenizer.pad_token_id).to(self.device),
             "attention_mask": padded([[1] * len(row) for row in rows], 0).to(self.device),
         }
-        return tokens, padded([each.is_answer[:limit] for each in encoded], False).to(self.device)
+        return tokens, padded([each.is_answer[:limit] for each in sequences], False).to(self.device)
 
     def _pixels(self, images: Any) -> torch.Tensor:
         """Resize and normalise a batch of images with values from 0 to 1, as the pretrained model expects."""
@@ -399,6 +420,14 @@ class PretrainedModel(SimpleTorchModel):
                 labels = labels.float().reshape(outputs.shape)
             if len(labels):
                 yield outputs, labels
+
+
+def _warn_of_rows(count: int, warning: str) -> None:
+    """Warn about some rows of a batch. If they are fewer than a site's `min_count`, tell only its owner."""
+    if count >= floors().min_count:
+        warn_once(logger, warning)
+    elif count:
+        warn_owner(warning)
 
 
 def _load_for_texts(name: str | None, user_module: Any, task: str, outputs: int, dtype: str) -> _Base:
