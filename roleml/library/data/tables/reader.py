@@ -26,9 +26,9 @@ from roleml.library.data.tables.text_columns import (
     are_answers,
     conversations_in,
     has_messages,
-    has_plain_lists,
     unused_text_notes,
 )
+from roleml.library.data.tables.word_lists import list_warnings, refuse_word_tags
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 
@@ -183,6 +183,8 @@ def read_tables(pieces: Sequence[Piece], options: ReadOptions) -> Source:
         return _images_from_column(source, files[0], pieces, options)
     source.inputs = _without(chosen_inputs, target) or _guess_inputs(source, candidates)
     source.notes[:0] = rename_hints(table, [*target, *source.inputs])
+    if not schema and options.task not in ("multilabel", "text"):
+        refuse_word_tags(table, source.inputs, target)
     texts = [name for name in source.inputs if table.columns[name].kind == "text"]
     if not texts:
         return source
@@ -234,13 +236,9 @@ def _use_texts(source: TableSource, texts: list[str], answers: list[str]) -> Non
     source.noun = "texts"
     if source.has_conversations:
         source.take = partial(conversations_in, table, texts, answers)
-        source.warnings += [
-            f"the column {name!r} has lists, so the model gets '|' after each entry; give each row one text"
-            for name in texts + answers
-            if has_plain_lists(table, name)
-        ]
     else:
         source.take = lambda rows: np.array([each or "" for each in table.values(texts[0], rows)], object)
+    source.warnings += list_warnings(table, texts, answers)
     if answers and source.labels is not None:
         is_empty = ~source.labels.astype(bool)
         source.labels = None

@@ -36,12 +36,6 @@ def are_answers(table: Table, target: Sequence[str]) -> bool:
     return are_distinct or has_messages(table, target[0])
 
 
-def has_plain_lists(table: Table, name: str) -> bool:
-    """Return True if the first cells of a column are lists, as `as_cell` writes them, but not of messages."""
-    cells = [cell for cell in table.values(name, slice(20)) if cell and not cell.startswith("|")]
-    return bool(cells) and all(cell.endswith("|") and not looks_like_messages(cell) for cell in cells)
-
-
 def conversations_in(table: Table, prompts: Sequence[str], answers: Sequence[str], rows: Array) -> Array:
     """Return a `Conversation` for each of these rows. `answers` has one column, or none."""
     prompt_cells = zip(*(table.values(name, rows) for name in prompts), strict=True)

@@ -1,0 +1,112 @@
+"""Lists in text columns, and the recipe for a tag for each word."""
+
+from __future__ import annotations
+
+import re
+from itertools import product
+from pathlib import Path
+
+import pandas as pd
+import pytest
+import tokenizers
+import torch
+import transformers
+
+from roleml.library.data import read
+
+pytestmark = pytest.mark.extra
+
+TAGS = ["O", "B-PER", "B-LOC"]
+WORDS = [[f"person{at}", "doesn't", "like", f"town{at}", *["now"] * (at % 3)] for at in range(30)]
+NUMBERS = [[1, 0, 0, 2, *[0] * (at % 3)] for at in range(30)]
+NAMES = [[TAGS[tag] for tag in row] for row in NUMBERS]
+COLUMNS = {"text": "tokens", "target": "ner_tags"}
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def frame(words=WORDS, tags=NAMES):
+    return pd.DataFrame({"tokens": words, "ner_tags": tags})
+
+
+@pytest.mark.parametrize(
+    "options", [COLUMNS, {"target": "ner_tags"}, {}, {**COLUMNS, "task": "classification"}]
+)
+@pytest.mark.parametrize(
+    "table",
+    [
+        frame(),
+        frame(tags=NUMBERS),
+        frame(WORDS[::3], NUMBERS[::3]),
+        frame(WORDS[:2] * 15, NAMES[:2] * 15),
+        frame(list(map(" ".join, WORDS))),
+        frame([["a|b", *WORDS[0][1:]], *WORDS[1:]]),
+    ],
+    ids=["names", "numbers", "one length", "repeated", "sentences", "a word with a bar"],
+)
+def test_a_tag_for_each_word_is_rejected(table, options):
+    with pytest.raises(ValueError, match=r"'ner_tags' has a tag for each word of 'tokens'.*'Tag each word'"):
+        read(table, **options)
+
+
+@pytest.mark.parametrize("tags", [NAMES, NUMBERS])
+def test_it_is_rejected_in_each_format(tags):
+    table = frame(tags=tags)
+    table.to_json("rows.jsonl", orient="records", lines=True)
+    table.to_parquet("rows.parquet")
+    table.to_csv("lists.csv", index=False)
+    pd.read_parquet("rows.parquet").to_csv("arrays.csv", index=False)
+    for file in ("rows.jsonl", "rows.parquet", "lists.csv", "arrays.csv"):
+        with pytest.raises(ValueError, match="a tag for each word"):
+            read(file, **COLUMNS)
+
+
+@pytest.mark.parametrize(
+    ("table", "options", "warns"),
+    [
+        (frame(), {"task": "multilabel"}, True),
+        (frame(tags=["good", "bad"] * 15), {}, True),
+        (frame(tags=[["good", "long"], ["bad"]] * 15), {}, True),
+        (frame(list(map(str, WORDS)), ["good", "bad"] * 15), {}, True),
+        (frame([*map(" ".join, WORDS[1:]), WORDS[0]], ["good", "bad"] * 15), {}, True),
+        (frame([f"[{at}] a | b |" for at in range(30)], ["good", "bad"] * 15), {}, False),
+        (frame([f"two words{at}" for at in range(30)], [["a", "b"], ["b", "c"]] * 15), {}, False),
+    ],
+)
+def test_any_other_list_of_words_gives_a_warning(table, options, warns):
+    data = read(table, **COLUMNS, **options)
+    assert any("'tokens' has lists" in each for each in data.warnings) == warns
+
+
+@pytest.mark.slow
+def test_the_recipe_of_the_manual_learns_a_tag_for_each_word(tmp_path):
+    page = (Path(__file__).parents[2] / "docs/train/fine-tuning.md").read_text(encoding="utf-8")
+    recipe = re.search(r"## Tag each word.*?```python\n(.*?)```", page, re.DOTALL)[1]
+    people = ["Ada", "Grace", "Linus", "Guido"]
+    towns = ["Oslo", "Lima", "Cairo", "Ouagadougou"]
+    rows = [
+        {"tokens": [person, *verb, town], "ner_tags": ["B-PER", *["O"] * len(verb), "B-LOC"]}
+        for person, verb, town in product(people, [["visits"], ["lives", "in"]], towns)
+    ]
+    known = [*people, *"[PAD] [UNK] visits lives in Oslo Li ##ma Cairo Ouaga ##dougou".split()]
+    pieces = tokenizers.models.WordPiece({word: at for at, word in enumerate(known)}, unk_token="[UNK]")
+    folder = tmp_path / "encoder"
+    transformers.PreTrainedTokenizerFast(
+        tokenizer_object=tokenizers.Tokenizer(pieces), pad_token="[PAD]", model_max_length=16
+    ).save_pretrained(folder)
+    sizes = {"hidden_size": 48, "intermediate_size": 16, "num_hidden_layers": 1}
+    torch.manual_seed(0)
+    transformers.BertModel(transformers.BertConfig(vocab_size=len(known), **sizes)).save_pretrained(folder)
+    names = {"__name__": __name__}
+    exec(recipe, names)
+    run, tokenizer = names["train_tagger"](folder, rows, rounds=6, lr=0.01)
+    assert run.result["test_accuracy"] == 1
+    assert names["tag"](["Grace", "lives", "in", "Lima"], run.model, tokenizer) == [
+        "B-PER",
+        "O",
+        "O",
+        "B-LOC",
+    ]
