@@ -29,6 +29,7 @@ from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.frozen import changed_frozen_error
 from roleml.library.models.recognition import is_keras_model
 from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 from roleml.shared.named import as_named, with_objects
 from roleml.shared.units import some_of
 
@@ -188,9 +189,33 @@ class Torch(Framework):
             if trial.options.loss is not None and not trial.options.fit:
                 yield from _loss_warnings(trial, self.findings(arguments), model, trial.data or sample)
             yield from plain_training_warnings(trial, module)
+            yield from self._mode_warnings(trial, model)
         if is_keras_model(module):
             yield from keras_pixel_warnings(trial, sample, module)
         yield from double_scaling_warnings(trial, _constants_of(module))
+
+    def _mode_warnings(self, trial: Trial, model: Any) -> Iterator[str]:
+        """Yield a warning if the training takes frozen layers out of the user's evaluation mode."""
+        from roleml.library.models.torch.frozen_modes import calls_eval  # needs torch
+
+        layers = model.frozen_in_eval
+        if self.has_own_loop and not layers.is_whole_module:  # that loop keeps the modes of single layers
+            return
+        if calls_eval(as_definition(trial.options.fit)):
+            return
+        if layers.with_statistics and not trial.options.epsilon:  # a run with noise fixes the statistics
+            names = layers.with_statistics
+            effect = "the running statistics of their batch normalisation change"
+        elif layers.with_dropout and not layers.is_whole_module:
+            names = layers.with_dropout
+            effect = "their dropout is active"
+        else:
+            return
+        yield (
+            f"the training switches frozen layers from eval() back to training mode, so {effect} "
+            f"({some_of(list(map(repr, names)), 3)}); to prevent that, give the frozen part's class the "
+            "method 'def train(self, mode=True): return super().train(False)'"
+        )
 
     def notes(self, trial: Trial, arguments: Arguments, model: Any) -> Iterator[str]:
         findings = self.findings(arguments)

@@ -38,6 +38,7 @@ from roleml.library.models.torch.copies import copy_error, copy_module
 from roleml.library.models.torch.copy_on_write import unmap_shared_pages
 from roleml.library.models.torch.devices import input_to_device, move
 from roleml.library.models.torch.frozen import training_unfrozen
+from roleml.library.models.torch.frozen_modes import FrozenInEval, frozen_layers_in_eval
 from roleml.library.models.torch.losses import (
     LOSSES,
     CrossEntropyOfProbabilities,
@@ -144,6 +145,7 @@ class ModuleModel(SimpleTorchXYModel):
             TypeError, ValueError: the module does not fit the data.
         """
         network = build_or_copy_module(module, arguments or {}, copies=copies)
+        self.__frozen_in_eval = frozen_layers_in_eval(network)
         is_lazy = any(map(nn.parameter.is_lazy, chain(network.parameters(), network.buffers())))
         if is_lazy and (isinstance(sample, RawBatch) or (trial or {}).get("raw")):
             raise ValueError("the model has lazy layers, and the batches are raw; call it once with a batch")
@@ -185,6 +187,11 @@ class ModuleModel(SimpleTorchXYModel):
         self.module = network
         self._view_frozen_weights().include(changing)
         return network, make_optimizer(network, optimizer, optimizer_args, lr), criterion
+
+    @property
+    def frozen_in_eval(self) -> FrozenInEval:
+        """The frozen layers that the user has left in evaluation mode, and that a training switches back."""
+        return self.__frozen_in_eval
 
     @property
     def findings(self) -> dict[str, Any] | None:
