@@ -45,6 +45,8 @@ class CaveatKind(str, Enum):
     SAMPLES_LEFT_OUT = "samples-left-out"
     BEGAN_WITHOUT_SITES = "began-without-sites"
     ENDED_WITHOUT_SITES = "ended-without-sites"
+    CLIENTS_WITHOUT_SAMPLES = "clients-without-samples"
+    LAYERS_OF_TWO_ROUNDS = "layers-of-two-rounds"
 
 
 class SiteAbsence(str, Enum):
@@ -165,7 +167,20 @@ _TEXTS = {
     CaveatKind.ENDED_WITHOUT_SITES: (
         "the run ended without {sites} ({reason}), so its result may lack those data"
     ),
+    CaveatKind.CLIENTS_WITHOUT_SAMPLES: (
+        "the data have no usable samples for {names}, so the result lacks each such client; check its data"
+    ),
+    CaveatKind.LAYERS_OF_TWO_ROUNDS: (
+        "the clients' models join the shared weights of the chosen round with the personal layers of the "
+        "last one, and may be far worse than either round; repeat the run with RoleML 1.1.0 or later, which "
+        "a hub needs too"
+    ),
 }
+#: the text of `MAY_TEST_ON_TRAINED_ROWS` if it names sites
+_CHANGED_DATA = (
+    "the data of {sites} have changed during the run, so the model may have been trained on rows that later "
+    "validated or tested it; for an honest score, use a 'test' that no run has trained on"
+)
 
 
 @dataclass(frozen=True)
@@ -174,7 +189,7 @@ class Caveat:
 
     kind: CaveatKind
     names: tuple[str, ...] = ()
-    """The columns or classes that it concerns, or the reason why its sites were absent."""
+    """The columns, classes or empty clients that it concerns, or the reason why its sites were absent."""
     sites: tuple[str, ...] = ()
     """The sites or clients that it concerns. Empty if they are unknown, or must stay hidden."""
 
@@ -184,7 +199,10 @@ class Caveat:
             names += f" and {len(self.names) - _MOST_NAMES} more"
         sites = some_of(self.sites)
         of_sites = f" of {sites}" if sites else ""
-        return _TEXTS[self.kind].format(
+        text = _TEXTS[self.kind]
+        if self.kind is CaveatKind.MAY_TEST_ON_TRAINED_ROWS and sites:
+            text = _CHANGED_DATA
+        return text.format(
             names=names, sites=sites or "some sites", of_sites=of_sites, reason=", ".join(self.names)
         )
 

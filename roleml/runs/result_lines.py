@@ -31,6 +31,11 @@ def score_lines(
     if result.by_client:
         clients = counted(len(result.by_client), "client")
         yield "tested on", f"{_format_samples(result.scores.headline)} of {clients}; 95% intervals"
+    if result.personal_round is not None:
+        yield (
+            "personal",
+            f"the clients' models and their test scores are of the last round, {result.personal_round}",
+        )
     yield from _own_model_lines(result.scores)
     yield from baseline
     yield from _each_client_lines(result.by_client)

@@ -388,22 +388,33 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
 
 
 @pytest.mark.parametrize(
-    ("algorithm", "updates"),
-    [({"type": "fedbn", "options": {"local": ["1"]}}, "secure-sum"), ("ditto", None)],
+    ("algorithm", "further"),
+    [
+        ({"type": "fedbn", "options": {"local": ["1"]}}, {"updates": "secure-sum"}),
+        # the first round is the best, and the result is the last one
+        (
+            {"type": "fedbn", "options": {"local": ["1"]}},
+            {"test": 0.2, "validation": 0.2, "metric": "loss", "metric_mode": "max"},
+        ),
+        ("ditto", {}),
+    ],
 )
-def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: Any, updates: Any) -> None:
+def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: Any, further: Any) -> None:
     model = torch.nn.Sequential(torch.nn.Linear(1, 4), torch.nn.Linear(4, 2))
     paths = [world.folder / "visits" / f"{site}.csv" for site in SITES]
     options = {
         **OPTIONS,
         "target": "ill",
         "algorithm": algorithm,
-        "updates": updates,
         "normalize": False,
         "test": 0,
+        **further,
     }
     simulated = federated.train(model, dict(zip(SITES, paths, strict=True)), shuffle=False, **options)
     real = federated.train(model, "visits", shuffle=False, **options, **at_hub(world))
+    if options["test"]:
+        assert real.metrics[0]["clients.val_loss"] > real.metrics[-1]["clients.val_loss"]
+        assert real.result["round"] == len(real.metrics) - 1
     with pytest.raises(ValueError, match="each site keeps its personal model"):
         real.for_client("north")
     for site, path in zip(SITES, paths, strict=True):

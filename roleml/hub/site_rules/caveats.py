@@ -9,6 +9,7 @@ from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, is_name
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.rounds.metrics import part_of
 from roleml.shared.collections.nested import value_at
 
 
@@ -51,6 +52,15 @@ def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Cave
     if study.earlier_checksums is None or (checksums and checksums == study.earlier_checksums):
         return []
     return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)]
+
+
+def changed_data_caveats(study: Study, changed_sites: Collection[str], result: object) -> list[Caveat]:
+    """Return the caveat for a training with held-out scores, if sites may have split other rows meanwhile."""
+    has_scores = isinstance(result, Mapping) and any(part_of(str(name)) for name in result)
+    is_test_only = "tester" in map(class_of, roles_in(study.config))
+    if not changed_sites or not has_scores or is_test_only:
+        return []
+    return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS, sites=tuple(sorted(changed_sites)))]
 
 
 def earlier_site_caveats(study: Study, earlier: Collection[str], unstoring: Collection[str]) -> list[Caveat]:

@@ -57,6 +57,9 @@ class Interpretation:
         caveats = self._caveats(scores, classes, testers.missing)
         if chosen_round == (self._option("validate_every") or 1) and self._has_loss_fallen(returned, metric):
             caveats.append(Caveat(CaveatKind.FIRST_ROUND_CHOSEN))
+        personal_round = self._round_of_personal_models(returned)
+        if personal_round not in (None, chosen_round) and self._algorithm() == "fedbn":
+            caveats.append(Caveat(CaveatKind.LAYERS_OF_TWO_ROUNDS))
         return RunResult(
             chosen_round=chosen_round,
             scores=scores,
@@ -77,7 +80,22 @@ class Interpretation:
             is_from_scripts=any(role.get("class") == "script-coordinator" for role in self._leading_roles())
             or bool(self._option("script")),
             server_has_data=any(value_at(role, "impl", "dataset") for role in self._leading_roles()),
+            personal_round=personal_round,
         )
+
+    def _algorithm(self) -> str | None:
+        """Return the name of the run's algorithm, or None for the default."""
+        algorithms = [value_at(role, "options", "algorithm") for role in self._leading_roles()]
+        algorithm = next(filter(None, algorithms), None) or self._option("algorithm")
+        name = value_at(algorithm, "type") or algorithm
+        return name.rpartition(".")[2].lower() if isinstance(name, str) else None
+
+    def _round_of_personal_models(self, returned: Mapping[str, Any]) -> int | None:
+        """Return the last round if a final test has used personal models. Clients keep no earlier ones."""
+        is_tested = any(name.startswith(f"{CLIENTS}test_") for name in returned)
+        if is_tested and self._algorithm() in ("fedbn", "ditto") and CHOSEN_STEP in self.digest.tested:
+            return int(self.digest.progress.done)
+        return None
 
     def _option(self, name: str) -> Any:
         """Return an option of `train` that the run has recorded, or None."""

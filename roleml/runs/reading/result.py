@@ -85,3 +85,5 @@ class RunResult:
     #: True if the clients' scores are whatever their training scripts have reported
     is_from_scripts: bool
     server_has_data: bool
+    #: the last round, if the clients' test has used their personal models of that round
+    personal_round: int | None = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sys
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,11 +19,13 @@ from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
 from roleml.hub.execution import process, server
 from roleml.hub.execution.supervisor import BROKER, JOB, SUBMISSION, Job
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.secure.role import Summand
 from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
 from roleml.shared.interruptions import Interruption
 
@@ -221,6 +223,26 @@ def test_the_first_checksum_of_a_site_is_kept_and_a_later_one_is_reported(
     assert json.loads((machine.results / "outcome.json").read_text())["warnings"] == [
         "the data of south have changed during the run"
     ]
+
+
+@pytest.mark.parametrize(
+    ("last", "metric", "sites"),
+    [
+        ("cc", "clients.test_accuracy", ("south",)),
+        ("bb", "clients.test_accuracy", None),
+        ("cc", "loss", None),
+    ],
+)
+def test_scores_of_a_site_whose_data_have_changed_get_a_caveat(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, last: str, metric: str, sites: tuple[str] | None
+) -> None:
+    answers = [{"c1": "aa", "c2": "bb"}, {"c1": "aa", "c2": last}]
+    monkeypatch.setattr(server, "data_checksums", Mock(side_effect=answers))
+    machine.parts.conduct.return_value = replace(machine.parts.conduct.return_value, result={metric: 0.8})
+    machine.run("hub")
+    caveats = list(RunNotes.read(machine.results).caveats)
+    assert caveats == ([Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS, sites=sites)] if sites else [])
+    assert all("the data of south have changed" in str(each) for each in caveats)
 
 
 def test_a_server_that_cannot_write_its_model_has_failed(
