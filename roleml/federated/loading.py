@@ -59,7 +59,8 @@ def load(
     description, model_folder = _find_last_complete_model(folder)
     weights = None
     if client is not None:
-        weights = read_client_weights(model_folder, str(client), RunNotes.read(folder).clients)
+        notes = RunNotes.read(folder)
+        weights = read_client_weights(model_folder, str(client), notes.clients, notes.numbers)
     may_name_user_code = isinstance(model, str) or "transforms" in options
     import_folders = [Path.cwd()] if may_name_user_code else []
     with importing_from(import_folders):

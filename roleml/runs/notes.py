@@ -32,6 +32,8 @@ class RunNotes:
     clients: Mapping[str, str] = field(default_factory=dict)
     #: the caveats that were known before the run; those of its roles are in its record
     caveats: Sequence[Caveat] = ()
+    #: each actor's place among the user's clients, from 1, if some of these have no samples and so no actor
+    numbers: Mapping[str, int] = field(default_factory=dict)
 
     @staticmethod
     def read(folder: Path) -> RunNotes:
@@ -48,8 +50,9 @@ class RunNotes:
             if stored["format"] <= FORMAT:
                 lines = [(str(label), str(text)) for label, text in stored["lines"]]
                 classes = list(stored["classes"]) or _classes_of_model(folder)
+                caveats = tuple(read_caveats(stored.get("caveats")))
                 return RunNotes(
-                    lines, classes, dict(stored["clients"]), tuple(read_caveats(stored.get("caveats")))
+                    lines, classes, dict(stored["clients"]), caveats, dict(stored.get("numbers", {}))
                 )
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"{file} is damaged, or is not RoleML's; move it away ({error!r})") from error
@@ -60,6 +63,8 @@ class RunNotes:
         stored = {"format": FORMAT, "lines": self.lines, "classes": self.classes, "clients": self.clients}
         if self.caveats:
             stored["caveats"] = [caveat.to_plain() for caveat in merge_caveats(self.caveats)]
+        if self.numbers:
+            stored["numbers"] = self.numbers
         replace_text(folder / NOTES, json.dumps(stored, indent=2) + "\n")
 
     def with_caveats(self, caveats: Iterable[Caveat]) -> RunNotes:

@@ -72,6 +72,8 @@ class ClientTable:
     def describe(self) -> dict[str, Any]:
         """Return the names of the client, the target and the columns with values, and the kinds of these."""
         name = self._data.clients[self._client] if isinstance(self._client, int) else self._client
+        if name is not None and self._data.parts.numbers and not self._data.options.by:
+            name = self._data.parts.names[self._data.clients.index(name)]
         numbered = self._data.clients == [str(number) for number in range(len(self._data.clients))]
         columns = self.columns("all")
         filled = [column for column in columns.headings if len(columns.present(column))]

@@ -10,6 +10,7 @@ from typing import ClassVar
 
 from roleml.core.context import check_name
 from roleml.shared.suggestions import did_you_mean
+from roleml.shared.units import some_of
 
 
 @dataclass(frozen=True)
@@ -27,6 +28,9 @@ class ClientNames:
 
     names: Sequence[str] | None
     """The names that the data give the clients, such as hospitals. None on real sites."""
+
+    numbers: Sequence[int] = ()
+    """Each client's place in the user's data, from 1, if these also have clients without samples."""
 
     @cached_property
     def actors(self) -> list[str] | None:
@@ -65,14 +69,18 @@ class ClientNames:
         if str(client) not in self._actor_by_name:
             near = did_you_mean(client, self.names) if isinstance(client, str) else ""
             hint = near or f"; write a number from 1 to {len(self.names)}"
+            if self.numbers:
+                hint = f" with samples; write one of {some_of(self.names)}"
             raise ValueError(f"there is no client {client!r}{hint}")
         return self._actor_by_name[str(client)]
 
     @cached_property
     def _actor_by_name(self) -> dict[str, str]:
         actors, names = self.actors or [], self.names or ()
-        known = {str(number): actor for number, actor in enumerate(actors, 1)}
-        return known | dict(zip([*actors, *names], [*actors, *actors], strict=True))  # a site may be called 7
+        known: dict[str, str] = {}
+        for number, actor in zip(self.numbers or range(1, len(actors) + 1), actors, strict=True):
+            known |= {str(number): actor, f"client{number}": actor}
+        return known | dict(zip(names, actors, strict=True))  # a site may be called 7
 
     @staticmethod
     def resolved(pattern: str, devices: Mapping[str, Sequence[str]]) -> str | None:

@@ -31,7 +31,7 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
     if parts.clients:
         client_sizes = sorted(len(parts.indices("train", client)) for client in range(len(parts.clients)))
         if parts.has_names:
-            names = f" ({some(parts.clients, 5)})"
+            names = f" ({some(parts.names, 5)})"
         else:
             names = ""
         if client_sizes[0] == client_sizes[-1]:
@@ -39,6 +39,8 @@ def describe(name: str, source: Source, schema: Schema, parts: Parts) -> list[tu
         else:
             amount = f"{client_sizes[0]:,} to {client_sizes[-1]:,}"
         lines.append(("clients", f"{len(client_sizes):,}{names}, with {amount} {source.noun} each"))
+    if parts.empty:
+        lines.append(("left out", f"{some(parts.empty, 5)}, without usable {source.noun}"))
     if parts.held_out:
         lines.append(
             ("held out", f"{len(parts.held_out):,} more ({some(parts.held_out, 5)}), which do not train")
@@ -74,9 +76,7 @@ def plot(targets: Targets, parts: Parts, marks: str) -> list[str]:
 
     `marks` has the characters for the bar heights, from empty to full. At most 20 clients are shown.
     """
-    names = parts.clients[:_MAX_CLIENTS]
-    if not parts.has_names:
-        names = [f"client{index + 1}" for index in range(len(names))]
+    names = parts.names[:_MAX_CLIENTS]
     shares = {name: parts.indices("train", at) for at, name in enumerate(names)}
     shares = shares or {"all": parts.indices("train")}
     if targets.task == "multilabel":

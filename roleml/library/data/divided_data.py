@@ -440,16 +440,18 @@ class Data:
     def _parts_for(self, options: DataOptions) -> Parts:
         """Assign the samples as these options say, without checking that the labels allow it."""
         source = self.source
+        given = self.given_parts
         return Parts(
             self.targets.strata,
             options,
             classes=self.targets.task == "classification",
-            given=self.given_parts,
+            given=given,
             owners=source.owners,
             order=source.clients,
             groups=source.groups,
             times=source.times,
             held_out_warning=source.held_out_warning,
+            expected=[*source.empty_clients, *source.owners[(source.parts <= 0) & (given < 0)]],
         )
 
     def _preprocess_first_sample(self) -> Array:

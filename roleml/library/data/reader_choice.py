@@ -16,6 +16,7 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.library.data.builtin.mnist import read_parts
+from roleml.library.data.common.empty_clients import find_empty_clients
 from roleml.library.data.common.folder_layout import PART_NAMES, PlacedFile, detect_splits, folders_in
 from roleml.library.data.common.held_out_clients import (
     held_out_paths,
@@ -172,6 +173,7 @@ def open_source(
         samples.held_out_warning = warning_for_tuple(_SPLITS_BY_TUPLE_LENGTH[len(source)])
     if samples.held_out_warning:
         samples.warnings.append(samples.held_out_warning)
+    samples.empty_clients = find_empty_clients(source, pieces, samples.owners)
     # the clients of a reader are sorted by name, as real sites are
     if isinstance(source, list | tuple) and not options.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))

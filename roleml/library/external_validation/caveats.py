@@ -54,9 +54,12 @@ def caveats_of_clients(data: Data, trees: Problem | None) -> list[Caveat]:
     """Return the caveats of a simulated test. They name the clients if the data do."""
     if not data.parts.natural:
         return [*column_caveats(data, None, trees), *left_out_caveats(data)]
+    sites = data.clients
+    if data.parts.numbers:  # a name such as client3 may be that of another client's actor
+        sites = [f"client{number + 1}" for number in range(len(sites))]
     of_columns = [
-        replace(caveat, sites=(client,))
-        for client in data.clients
+        replace(caveat, sites=(site,))
+        for client, site in zip(data.clients, sites, strict=True)
         for caveat in column_caveats(data, client, trees)
     ]
     return [*of_columns, *left_out_caveats(data)]

@@ -36,8 +36,13 @@ def stored_clients(folder: Path, names: Mapping[str, str]) -> dict[str, str]:
     return {names.get(actor, actor): actor for actor in in_natural_order(actors)}
 
 
-def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> dict[str, Any]:
-    """Return the stored weights of a client, given its name or its actor. Raise ValueError without any."""
+def read_client_weights(
+    folder: Path, client: str, names: Mapping[str, str], numbers: Mapping[str, int]
+) -> dict[str, Any]:
+    """Return the stored weights of a client such as "north" or "client2". Raise ValueError without any.
+
+    `numbers` has each actor's place among the user's clients, if clients without samples have shifted them.
+    """
     file = clients_file(folder)
     actors = stored_clients(folder, names)
     if file is None or not actors:
@@ -46,7 +51,7 @@ def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> 
             f"gossip or local has them, but noise rules out personal models; on real sites, "
             f"{WHERE_SITES_KEEP_MODELS}"
         )
-    actor = actors.get(client, client)
+    actor = actors.get(client) or _numbered_actor(client, names, numbers)
     if actor not in actors.values():
         raise ValueError(
             f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}"
@@ -54,3 +59,14 @@ def read_client_weights(folder: Path, client: str, names: Mapping[str, str]) -> 
         )
     with np.load(file) as arrays:
         return {key.partition("/")[2]: arrays[key] for key in arrays.files if key.startswith(f"{actor}/")}
+
+
+def _numbered_actor(client: str, names: Mapping[str, str], numbers: Mapping[str, int]) -> str | None:
+    """Return the actor of a client such as "client2", which is the second one that the user has passed."""
+    if not numbers:
+        return client
+    for actor, number in numbers.items():
+        is_unnamed = names.get(actor) == f"client{number}"
+        if client == f"client{number}" or (is_unnamed and client == str(number - 1)):  # as 1.0.0 named it
+            return actor
+    return None

@@ -37,6 +37,7 @@ from roleml.experiments.short_form.compiling.testing import compile_test
 from roleml.experiments.short_form.compiling.trees_and_statistics import compile_tables
 from roleml.library.algorithms.registry import has_personal_models
 from roleml.library.architectures import ClientNames, Setup
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.helpers import Template, escaped
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.frameworks.table import ModelChoice
@@ -105,8 +106,17 @@ def compile_run(
     metric = description.method.metric
     if isinstance(metric, str) and description.method.mode is None:
         require_known_direction(metric, "metric_mode")
-    names = dict(zip(data.client_names().actors or (), data.names, strict=False))
-    return result, replace(description, notes=RunNotes(clients=names))
+    return result, replace(description, notes=_notes_on_clients(data))
+
+
+def _notes_on_clients(data: DataFacts) -> RunNotes:
+    """Return the names and numbers of the simulated clients, with a caveat for those without samples."""
+    actors = data.client_names().actors or ()
+    return RunNotes(
+        clients=dict(zip(actors, data.names, strict=False)),
+        caveats=[Caveat(CaveatKind.CLIENTS_WITHOUT_SAMPLES, data.empty)] if data.empty else (),
+        numbers=dict(zip(actors, data.numbers, strict=False)),
+    )
 
 
 def _escape_placeholders(roles: Config) -> Config:

@@ -24,6 +24,9 @@ class DataFacts:
     sizes: tuple[int, ...] | None = None
     #: the clients that are only for testing
     held_out: tuple[str, ...] = ()
+    #: the clients without samples, which get no actor; and if there are any, the places of the others, from 1
+    empty: tuple[str, ...] = ()
+    numbers: tuple[int, ...] = ()
 
     @property
     def are_here(self) -> bool:
@@ -35,7 +38,7 @@ class DataFacts:
         if self.on_sites:
             return ClientNames(None)
         if self.names and self.names[0] != "0":
-            return ClientNames(list(self.names))
+            return ClientNames(list(self.names), self.numbers)
         return ClientNames([f"client{i + 1}" for i in range(self.clients)])
 
     @property

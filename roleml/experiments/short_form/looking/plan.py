@@ -332,9 +332,11 @@ class Plan(PlanOptions):
             reading,
             self.clients,
             frozenset(part for part in splits if data.size(part) > 0),
-            names=tuple(data.clients) if data.parts.has_names else (),
+            names=tuple(data.parts.names) if data.parts.has_names else (),
             sizes=tuple(len(data.parts.indices("train", client)) for client in range(self.clients)),
             held_out=tuple(data.parts.held_out),
+            empty=tuple(data.parts.empty),
+            numbers=tuple(data.parts.numbers),
         )
 
     @property

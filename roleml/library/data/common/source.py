@@ -95,6 +95,8 @@ class Source:
     clients: list[str] = field(default_factory=list)
     #: the warning that some clients may be meant as test data, or ""; `open_source` may add it
     held_out_warning: str = ""
+    #: the clients whose entry, file or folder has no samples; `open_source` adds them
+    empty_clients: Sequence[str] = ()
 
     #: True if the batches bypass RoleML's preprocessing, and stay as the user's `collate_fn` makes them
     raw: ClassVar[bool] = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping, Sequence, Sized
+from collections.abc import Collection, Mapping, Sequence, Sized
 from typing import Any
 
 import numpy as np
@@ -37,6 +37,11 @@ class Parts:
         ValueError: the options do not fit the samples.
     """
 
+    #: the names of the clients that the user has passed, and that have no usable samples
+    empty: Sequence[str] = ()
+    #: with `empty` clients, the place of each of the `clients` among all that were passed, from 1
+    numbers: Sequence[int] = ()
+
     def __init__(
         self,
         strata: Array,
@@ -49,6 +54,7 @@ class Parts:
         groups: Array | None = None,
         times: Array | None = None,
         held_out_warning: str = "",
+        expected: Collection[str | None] = (),
     ) -> None:
         """Assign each sample to the training, validation or test split, and to a client.
 
@@ -61,6 +67,7 @@ class Parts:
             groups: a number for each sample; samples with the same one stay in one part.
             times: the time of each sample; the latest samples are for testing.
             held_out_warning: the advice for too many `clients`, if some owners may be test data.
+            expected: the names of further clients, which may have no usable samples.
         """
         self._strata = strata
         self._options = options
@@ -76,12 +83,17 @@ class Parts:
             names = []
         else:
             names = in_natural_order(set(owners[parts >= 0]) - {None})
+        empty = set(filter(None, expected)).difference(names) if names else set()
         places = {name: at for at, name in enumerate(order)}
-        names.sort(key=lambda name: places.get(name, len(places)))
+        passed = in_natural_order({*names, *empty}) if empty else names
+        passed.sort(key=lambda name: places.get(name, len(places)))
+        names = [name for name in passed if name not in empty]
         #: True if the data assign each sample to a client, as a column or a folder for each site does
         self.natural = bool(names) and options.ways in ([], ["by"])
         if options.ways and not self.natural and not client_count:
             raise option_error(options.ways[0], "divides the samples among clients; add 'clients'")
+        if self.natural and empty and client_count == len(passed):
+            client_count = len(names)
         numbers = {name: at for at, name in enumerate(names)}
         owner = np.full(len(parts), -1, np.int32)
         if self.natural and owners is not None:
@@ -105,6 +117,8 @@ class Parts:
             self.clients = list(map(str, range(client_count)))
         if self.natural and len(self.clients) != len(names):
             owner = self._merge_clients(owner, len(names), held_out_warning)
+        if empty:
+            self._record_empty_clients(passed, empty, are_kept=self.clients is names)
         self._shares: dict[str, list[Array]] = {}
         for part, indices in self._indices.items():
             if not self.natural:
@@ -119,6 +133,14 @@ class Parts:
     def has_names(self) -> bool:
         """True if the data name the clients, as folders or a column do, and False if they count from 0."""
         return bool(self.natural) and any(name != str(index) for index, name in enumerate(self.clients))
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the `clients` for a user: those of the data, or else client1, client2 and so on."""
+        numbers = self.numbers or range(1, len(self.clients) + 1)
+        if self.natural and self.clients != [str(number - 1) for number in numbers]:
+            return self.clients
+        return [f"client{number}" for number in numbers]
 
     def indices(self, part: str, client: int | str | None = None) -> Array:
         """Return the sample indices of the split "train", "validation" or "test", or of "all" three.
@@ -154,7 +176,14 @@ class Parts:
             }
             for part, shares in self._shares.items()
         }
-        return {"clients": self.clients, "natural": self.natural, "held_out": self.held_out, **samples}
+        gaps = {"empty": self.empty, "numbers": self.numbers} if self.empty else {}
+        return {
+            "clients": self.clients,
+            "natural": self.natural,
+            "held_out": self.held_out,
+            **gaps,
+            **samples,
+        }
 
     @staticmethod
     def of(stored: Mapping[str, Any], usable: Array) -> Parts:
@@ -169,6 +198,8 @@ class Parts:
         parts.clients = list(stored["clients"])
         parts.natural = stored["natural"]
         parts.held_out = list(stored["held_out"])
+        parts.empty = list(stored.get("empty", ()))
+        parts.numbers = list(stored.get("numbers", ()))
         parts._indices = {part: indices_from_text(stored[part]["all"]) for part in PARTS}
         if not np.isin(np.concatenate(list(parts._indices.values())), np.flatnonzero(usable)).all():
             raise ValueError("the data lack samples with which it began")
@@ -184,6 +215,14 @@ class Parts:
         parts._indices = {part: numbers[indices] for part, indices in self._indices.items()}
         parts._shares = {part: [numbers[share] for share in shares] for part, shares in self._shares.items()}
         return parts
+
+    def _record_empty_clients(self, passed: list[str], empty: set[str], *, are_kept: bool) -> None:
+        """Set `empty`. If the other `passed` clients `are_kept` as the run's clients, also set `numbers`."""
+        number_of = {name: number for number, name in enumerate(passed, 1)}
+        are_unnamed = all(name == str(number - 1) for name, number in number_of.items())
+        self.empty = [f"client{number_of[name]}" if are_unnamed else name for name in passed if name in empty]
+        if are_kept:
+            self.numbers = [number_of[name] for name in self.clients]
 
     def _hold_out(self, parts: Array, owner: Array, client_count: int) -> None:
         """Move random training samples to the test and validation splits, unless the data already define
