@@ -220,6 +220,23 @@ def test_further_runs_of_a_sweep_train_by_the_rule_of_its_complete_ones(package_
     assert first["test_loss"] == pytest.approx(second["test_loss"])
 
 
+def test_a_sweep_of_linear_models_continues_without_the_solver(package_of, tmp_path):
+    rows = "".join(f"{row % 7},{row * row % 11},{row % 7 + row % 3 / 2}\n" for row in range(90))
+    (tmp_path / "rows.csv").write_text(f"a,b,y\n{rows}")
+    (tmp_path / "study.yaml").write_text("federated: {data: rows.csv, target: y, clients: 2}")
+    models = "model=sklearn.linear_model.Ridge,sklearn.linear_model.Lasso"
+    for package, without_effect in (("2fab5f2", "patience=20"), (None, "patience=20,21")):
+        arguments = ("sweep", "study.yaml", "--seeds", "1", "--jobs", "1", "--set", models)
+        code, output = run_program(
+            tmp_path, "roleml", *arguments, "--set", without_effect, PYTHONPATH=package_of(package)
+        )
+        assert code == 0, output
+    assert "--again repeats them" in output
+    losses = sorted(read_run(each.parent).run.result["test_loss"] for each in tmp_path.rglob("run.json"))
+    assert len(losses) == 4
+    assert losses[::2] == pytest.approx(losses[1::2], rel=1e-9)
+
+
 def test_a_sweep_and_a_server_optimiser_continue_under_another_version_number(package_of, tmp_path):
     def run(package, options, command, *flags):
         section = f"model: mlp, data: digits, clients: 2, algorithm: fedavgm, {options}"

@@ -243,10 +243,10 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
     from roleml.simulation.command_line import read_experiment
     from roleml.simulation.sweep.base_run import experiment_of_run
     from roleml.simulation.sweep.plan import (
+        lacking_rules,
         number_of_runs,
         planned,
         with_guesses_of_earlier_runs,
-        with_rules_of_earlier_runs,
     )
     from roleml.simulation.virtual.caller import require_clock
 
@@ -279,9 +279,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         experiment = with_guesses_of_earlier_runs(experiment, folder)
     try:
         runs = planned(experiment, chosen, seeds, folder, options.trials)
+        comparable = runs
+        if not arguments.again and (lacking := lacking_rules(runs)):
+            comparable = planned(experiment, chosen, seeds, folder, options.trials, lacking)
     except (ValueError, TypeError) as error:
         raise CommandError(str(error), of=error) from error
-    comparable = runs if arguments.again else with_rules_of_earlier_runs(runs)
     if comparable != runs:
         say(
             "warning: all runs train as in the earlier version of RoleML that began this sweep; "

@@ -6,6 +6,9 @@ from dataclasses import dataclass
 
 from roleml.library.models.optimizers import STEP_OPTIONS
 
+#: the name of a rule of training that has no argument of its own: see `Framework.solves`
+SOLVER = "solver"
+
 
 @dataclass(frozen=True, kw_only=True)
 class Argument:

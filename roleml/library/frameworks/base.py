@@ -165,6 +165,15 @@ class Framework:
             kept |= {"framework": self.wrapper, "max_epochs": arguments.get("max_epochs")}
         return kept
 
+    def kept_without(self, arguments: Mapping[str, Any], rules: Collection[str]) -> Arguments:
+        """Return `kept_for_resuming` as a release would have stored it that lacked these `rules`."""
+        kept = self.kept_for_resuming(arguments)
+        for name in kept.keys() & rules:
+            kept[name] = None
+            if not self.arguments[name].is_guess:
+                del kept[name]
+        return kept
+
     def kept_for_predicting(self, arguments: Mapping[str, Any]) -> Arguments:
         """Return those of a stored model's arguments that its wrapper gets back."""
         needed = {name for name, each in self.arguments.items() if each.for_predicting}

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 import itertools
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,10 @@ from typing import Any
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.short_form.earlier.compat import FIRST_SWEEP
 from roleml.experiments.short_form.earlier.recorded_options import are_same_options, short_options
+from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.experiments.validation import require_valid
+from roleml.library.data.common.options import IN_STEPS
+from roleml.library.frameworks.arguments import SOLVER
 from roleml.library.frameworks.table import ModelChoice
 from roleml.runs.compare.differences import (
     canonical_json,
@@ -26,15 +30,19 @@ from roleml.runs.compare.differences import (
 from roleml.runs.compat import LossUnit
 from roleml.runs.folder import CONFIG, IN_RUN, OUTCOME, RUN, file_name, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum, with_moved_paths
+from roleml.runs.json_values import plain
 from roleml.runs.lock import locked
 from roleml.runs.options import IN_SWEEP, OPTIONS
 from roleml.runs.resuming import keys_of_one_version
 from roleml.runs.run import Run, has_first_guesses, set_aside
-from roleml.runs.settings import Setting, SettingError, replaced, settings
+from roleml.runs.settings import SettingError, replaced, settings
 from roleml.shared.limits import check_limit
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml, save_yaml
 from roleml.simulation.sweep.search import random_combinations
+
+#: the name of a model, and of a rule by which it trains
+Rule = tuple[str, str]
 
 #: A string that no other value is shown as, and that is unique in file systems that ignore case.
 _WORD = re.compile(r"(?!(true|false|none|inf|nan)$)[a-z][a-z0-9_.-]*")
@@ -141,47 +149,56 @@ def with_guesses_of_earlier_runs(experiment: Experiment, folder: Path) -> Experi
     return experiment
 
 
-def with_rules_of_earlier_runs(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
-    """Return the runs without those rules of training that the release which began their sweep lacked.
+def lacking_rules(runs: Sequence[PlannedRun]) -> set[Rule]:
+    """Return those rules of training that the release which began a sweep lacked.
 
-    A difference between two runs then comes from their settings, and not from their versions.
+    Its further runs do without them, so that a difference between two runs comes from their settings.
     """
-    lacking: set[tuple[str, str]] = set()
+    lacking: set[Rule] = set()
     for each in runs:
         rules = _rules_in(each.config) if each.done else set()
-        if rules and are_same_options(Run.read(each.folder).details.get(OPTIONS), each.options):
+        if each.options is None:  # the user may have set any other rule in the roles
+            rules = {rule for rule in rules if rule[1] == SOLVER}
+        elif rules and not are_same_options(Run.read(each.folder).details.get(OPTIONS), each.options):
+            continue
+        if rules:
             with reading(each.folder / CONFIG):
                 lacking |= rules - _rules_in(load_yaml(each.folder / CONFIG))
-    if not lacking:
-        return list(runs)
-    return [replace(each, config=_without_rules(each.config, lacking)) for each in runs]
+    return lacking
 
 
-def _wrapped_models(config: Mapping[str, Any]) -> Iterator[tuple[str, ModelChoice, Setting]]:
-    """Yield the name of each user's model in a configuration, its wrapper, and the setting that has both."""
+def _wrapped_models(config: Mapping[str, Any]) -> Iterator[tuple[str, ModelChoice]]:
+    """Yield the name of each user's model in a configuration, and its wrapper."""
     for each in settings(config):
         if each.names[-1:] == ("model",) and isinstance(each.value, Mapping):
             choice = ModelChoice.of_handwritten(each.value)
             name = choice.arguments.get(choice.framework.model_key)
             if name:
-                yield str(name), choice, each
+                yield str(name), choice
 
 
-def _rules_in(config: Mapping[str, Any]) -> set[tuple[str, str]]:
-    """Return `(model, argument)` for each argument that chooses how a model of a configuration trains."""
-    return {
-        (model, name)
-        for model, choice, _ in _wrapped_models(config)
-        for name in choice.framework.rules_in(choice.arguments)
-    }
+def _rules_in(config: Mapping[str, Any]) -> set[Rule]:
+    """Return the rules by which the models of a configuration train."""
+    rules: set[Rule] = set()
+    for model, choice in _wrapped_models(config):
+        rules.update((model, name) for name in choice.framework.rules_in(choice.arguments))
+        if choice.framework.solves(choice.arguments):
+            rules.add((model, SOLVER))
+    return rules
 
 
-def _without_rules(config: Mapping[str, Any], rules: set[tuple[str, str]]) -> Mapping[str, Any]:
-    """Return a copy of a configuration without these results of `_rules_in`."""
-    for model, choice, element in _wrapped_models(config):
-        kept = {name: value for name, value in choice.arguments.items() if (model, name) not in rules}
-        config = replaced(config, (*element.path, "constructor_args"), kept)
-    return config
+def _with_settings(
+    experiment: Experiment, chosen: Mapping[str, Any], lacking: Collection[Rule]
+) -> Experiment:
+    """Return a valid experiment with these settings, whose roles are those of a run resumed without rules."""
+    changed = require_valid(copy.copy(experiment).changed(settings=chosen))  # the original stays unexpanded
+    for model, choice in _wrapped_models(changed.config) if lacking else ():
+        names = {name for owner, name in lacking if owner == model}
+        if names:
+            kept = plain(choice.framework.kept_without(choice.arguments, names))
+            decisions = replace(experiment.decisions() or StoredDecisions(), model_arguments=kept)
+            return require_valid(experiment.with_decisions(decisions).changed(settings=chosen))
+    return changed
 
 
 def incomparable(runs: Sequence[PlannedRun]) -> list[PlannedRun]:
@@ -206,13 +223,19 @@ def number_of_runs(values: Mapping[str, Any], seeds: int, trials: int | None) ->
 
 
 def planned(
-    experiment: Experiment, values: Mapping[str, Any], seeds: int, folder: Path, trials: int | None = None
+    experiment: Experiment,
+    values: Mapping[str, Any],
+    seeds: int,
+    folder: Path,
+    trials: int | None = None,
+    lacking: Collection[Rule] = (),
 ) -> list[PlannedRun]:
     """Plan a run for each combination of `values` and each seed, in subfolders of `folder`.
 
     All combinations of one seed come first, so that early results cover all values.
 
-    With `trials`, this many combinations are drawn at random, and values may be ranges.
+    With `trials`, this many combinations are drawn at random, and values may be ranges. The runs train
+    without the `lacking` rules.
 
     Raises:
         ConfigError, SettingError: a value is not possible, the name of a setting fits none, or one
@@ -227,7 +250,7 @@ def planned(
     else:
         combinations = random_combinations(values, count // seeds, experiment.seed)
     different = {canonical_json(each): each for each in combinations}.values()
-    experiments = [(each, require_valid(experiment.changed(settings=each))) for each in different]
+    experiments = [(each, _with_settings(experiment, each, lacking)) for each in different]
     _refuse_equal_configs(experiments)
     runs = []
     # earlier versions had other names for some folders
@@ -266,6 +289,7 @@ def _changed_settings(
             before = replaced(before, path, None)
             now = replaced(now, path, None)
     found = differences([before, now])
+    found.pop(IN_STEPS, None)  # RoleML derives it, and a resume ignores it too
     drawn = any(name.endswith("seed") and new == "-1" for name, (_, new) in found.items())
     return [f"{name} was {old}" for name, (old, _) in found.items() if not (drawn and name.endswith("seed"))]
 

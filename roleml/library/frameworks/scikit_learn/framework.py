@@ -7,11 +7,11 @@ import inspect
 import math
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from roleml.library.data.data import Data
-from roleml.library.frameworks.arguments import Argument, for_predicting
+from roleml.library.frameworks.arguments import SOLVER, Argument, for_predicting
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.input_scaling import measure_inputs
 from roleml.library.frameworks.scikit_learn.options import (
@@ -93,6 +93,12 @@ class ScikitLearn(Framework):
     def solves(self, arguments: Mapping[str, Any]) -> str | None:
         corrects = (arguments.get("consensus") or {}).get("corrects")
         return corrects if corrects in (FOR_ALL_ROUNDS, UNTIL_CONVERGED) else None
+
+    def kept_without(self, arguments: Mapping[str, Any], rules: Collection[str]) -> Arguments:
+        kept = super().kept_without(arguments, rules)
+        if SOLVER in rules and self.solves(kept):
+            kept["consensus"] = {**kept["consensus"], "corrects": True}
+        return kept
 
     def needed_features(self, arguments: Mapping[str, Any]) -> list[str]:
         if "curvature" in (arguments.get("consensus") or {}):
