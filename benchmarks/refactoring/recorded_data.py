@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import itertools
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -110,6 +111,28 @@ class NoisyStream(Stream):
 
     def __iter__(self) -> Iterator[Item]:
         return ((inputs + 0.1 * torch.randn(FEATURES), label) for inputs, label in self.items)
+
+
+class GrowingStream(Stream):
+    """A log that has its second half only after the two readings that precede round 1."""
+
+    readings = 0
+
+    def __iter__(self) -> Iterator[Item]:
+        self.readings += 1
+        return itertools.islice(self.items, STREAM_ITEMS // 2 if self.readings <= 2 else None)
+
+
+class SlowStream(Stream):
+    """A stream whose first reading stalls for longer than RoleML reads ahead for a `fit`."""
+
+    stall_s = 10.5
+
+    def __iter__(self) -> Iterator[Item]:
+        for item in self.items:
+            yield item
+            time.sleep(self.stall_s)
+            self.stall_s = 0
 
 
 class EndlessStream(IterableDataset):

@@ -17,7 +17,7 @@ import torch
 from recorded_applications import list_applications
 from recorded_data import CLASSES, IMAGES, TABLE, TEXTS
 from recorded_models import PRETRAINED
-from sklearn.linear_model import LogisticRegression, Ridge, SGDClassifier
+from sklearn.linear_model import Lasso, LogisticRegression, PoissonRegressor, Ridge, SGDClassifier
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 from torch.utils.data import DataLoader, TensorDataset
@@ -101,6 +101,7 @@ def list_trainings() -> dict[str, Options]:
         "rounds/precision": {**module, "precision": "bf16"},
         "predictions/table": table,
         "predictions/regression": {**regression, "model": models.make_regressor},
+        "predictions/logistic": {**module, "model": LogisticRegression(C=0.01)},
         "predictions/trees": {**trees, "target": "cost"},
         "predictions/images": images,
         "predictions/texts": {**pretrained, "data": (data.make_texts(), labels)},
@@ -116,6 +117,10 @@ def list_trainings() -> dict[str, Options]:
         "model/raw": {**module, "data": loader, "raw": True},
         "model/logistic": {**module, "model": LogisticRegression(), "baselines": True},
         "model/pipeline": {**regression, "model": make_pipeline(StandardScaler(), Ridge())},
+        "model/lasso": {**regression, "model": Lasso(2.0)},
+        "model/lasso-approximate": {**regression, "model": Lasso(2.0), "deadline_s": 600},
+        "model/poisson": {**regression, "model": PoissonRegressor()},
+        "model/poisson-approximate": {**regression, "model": PoissonRegressor(), "deadline_s": 600},
         "model/four-methods": {**regression, "model": models.LinearInNumPy},
         "model/pretrained": {**pretrained, "data": (data.make_texts(), labels)},
         "texts/table": {**pretrained, "data": TEXTS, "text": "note", "target": "label"},
@@ -178,6 +183,7 @@ def list_trainings() -> dict[str, Options]:
         "resumed/gossip": {**built_in, "architecture": "gossip"},
         "resumed/top-k": {**built_in, "updates": UPDATES["top-k"]},
         "resumed/logistic": {**table, "model": LogisticRegression()},
+        "resumed/lasso": {**regression, "model": Lasso(2.0)},
         "resumed/trees": trees,
     }
 
@@ -205,6 +211,9 @@ def list_streams() -> dict[str, Options]:
         "stream/noise-for-records": {**finite, **PRIVATE, "of": "records"},
         "stream/with-length": {**finite, "data": [data.SizedStream(each) for each in items]},
         "stream/augmented": {**finite, "data": [data.NoisyStream(each) for each in items]},
+        "stream/growing": {**finite, "data": [data.GrowingStream(each) for each in items]},
+        "stream/own-fit": {**finite, "fit": models.fit_with_clipping},
+        "stream/slow": {**finite, "data": [data.SlowStream(items[0])], "fit": models.fit_with_clipping},
         "stream/divided": {**finite, "data": data.Stream(items[0]), "clients": 2},
         "stream/for-validation-and-test": {**finite, "validation": validation, "test": test},
         "stream/local-steps": {**finite, "local_steps": 8},

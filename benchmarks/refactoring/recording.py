@@ -119,6 +119,8 @@ def record_predictions(options: Options) -> Values:
     values: Values = {}
     for name, predictor in {"returned": run, "loaded": loaded}.items():
         values |= flatten(np.asarray(predictor.predict(inputs)).tolist(), name)
+    if hasattr(options["model"], "fit") and hasattr(options["model"], "get_params"):
+        values |= flatten(loaded.model.get_params(), "loaded options")
     return values
 
 

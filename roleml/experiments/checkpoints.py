@@ -10,9 +10,15 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from roleml.core.actor.checkpoints import SUFFIX, CheckpointError
+from roleml.core.actor.checkpoints import SUFFIX, CheckpointError, read_saved_roles
+from roleml.experiments.datasets import first_data
 from roleml.experiments.experiment import Experiment
-from roleml.experiments.in_steps import has_local_steps, with_reading_in_steps
+from roleml.experiments.in_steps import (
+    began_in_steps,
+    has_local_steps,
+    leaves_reading_to_fit,
+    with_reading_in_steps,
+)
 from roleml.experiments.keys import with_all_defaults
 from roleml.experiments.outcome import Outcome
 from roleml.experiments.short_form.choices.options import form_of
@@ -20,7 +26,7 @@ from roleml.experiments.short_form.earlier.recorded_options import are_same_opti
 from roleml.experiments.short_form.earlier.resumed_run import continued_reading
 from roleml.experiments.short_form.earlier.stored_decisions import DECISIONS, StoredDecisions
 from roleml.experiments.short_form.earlier.stored_split import with_split_of_data
-from roleml.library.data.common.options import IN_STEPS, REBATCHED_PARTS, STORED_DECISIONS
+from roleml.library.data.common.options import FOUND_SLOW, IN_STEPS, REBATCHED_PARTS, STORED_DECISIONS
 from roleml.runs.compare.differences import differing_settings
 from roleml.runs.folder import IN_RUN, RUN, holds_run
 from roleml.runs.input_files import DATA_CHECKSUM, data_checksum
@@ -96,13 +102,25 @@ class StartingPoint:
             self._seeds_objects = not self.resumes
         else:
             self._seeds_objects = self.saved.seeds_objects
-        if experiment.short is None and has_local_steps(experiment.config):
-            experiment = experiment.with_config(with_reading_in_steps(experiment.config))
+        if experiment.short is None and (rule := self._in_steps_of_handwritten()):
+            experiment = experiment.with_config(with_reading_in_steps(experiment.config, rule))
         #: the experiment in which objects have the seed of the run
         if self._seeds_objects:
             self.seeded = experiment.with_run_seed()
         else:
             self.seeded = experiment
+
+    def _in_steps_of_handwritten(self) -> bool | str:
+        """Return the option `in_steps` for the data of handwritten roles, which all processes must share."""
+        experiment = self.experiment
+        if has_local_steps(experiment.config):
+            return True
+        if not leaves_reading_to_fit(experiment.config):
+            return False
+        folder = self.folder
+        if self.resumes and folder is not None:
+            return any(began_in_steps(read_saved_roles(folder, name)) for name in experiment.actor_names)
+        return FOUND_SLOW if any(data.has_slow_stream for data in first_data(experiment)) else False
 
     def settings_to_store(self) -> Saved:
         """Return the experiment's settings and seed, in the form that is stored beside its checkpoints.
@@ -125,11 +143,15 @@ class StartingPoint:
             model = self.experiment.training_option("model")
             saved = replace(self.saved, options=self.saved.find_options(self.folder))
             saved = Saved(**with_current_name(asdict(saved), model))
-            is_same = are_same_options(saved.options, options)
+            is_same = are_same_options(saved.options, options, self._decisions.defaults)
             if is_same:
                 _refuse_rounds_beyond_budget(saved, current, self.folder)
             saved.require_same(
-                current, self.folder, derived=self._derived_settings(), has_same_options=is_same
+                current,
+                self.folder,
+                derived=self._derived_settings(),
+                has_same_options=is_same,
+                defaults=self._decisions.defaults,
             )
         return current
 

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from roleml.experiments.experiment import Experiment
+from roleml.experiments.in_steps import has_local_steps, with_reading_for_fit, with_reading_in_steps
+from roleml.library.data.common.options import IF_SLOW
 from roleml.names import SHORT_NAMES
 from roleml.shared.importing import as_definition, importing_from
 
@@ -33,6 +35,10 @@ def data_of(experiment: Experiment, most: int = _MOST_LISTED) -> list[Data]:
 
     Actors in this process then get them without reading again. Raises the errors of `read`.
     """
+    if has_local_steps(experiment.config):
+        experiment = experiment.with_config(with_reading_in_steps(experiment.config))
+    elif experiment.short is None:
+        experiment = experiment.with_config(with_reading_for_fit(experiment.config, IF_SLOW))
     by_source: dict[str, Data] = {}
     with importing_from([experiment.path.parent]):
         for _, constructor, arguments in _configured_datasets(experiment):
@@ -81,14 +87,18 @@ def first_lines(experiment: Experiment) -> Iterator[str]:
 
 def data_summaries(experiment: Experiment) -> Iterator[list[tuple[str, str]]]:
     """Yield the pairs of a label and a text that describe each of an experiment's first three data sets."""
-    if not _mentions_reader(experiment.config):
-        return
-    try:
-        sources = data_of(experiment, most=3)
-    except (OSError, ValueError, TypeError, ImportError):
-        return  # the role reports the error with its position, and other clients may have their data
-    for data in sources:
+    for data in first_data(experiment):
         yield data.describe()
+
+
+def first_data(experiment: Experiment) -> list[Data]:
+    """Return an experiment's first three data sets, or none if they cannot be read here."""
+    if not _mentions_reader(experiment.config):
+        return []
+    try:
+        return data_of(experiment, most=3)
+    except (OSError, ValueError, TypeError, ImportError):
+        return []  # the role reports the error with its position, and other clients may have their data
 
 
 def _mentions_reader(value: Any) -> bool:

@@ -204,6 +204,8 @@ class Overview:
         label = plan.options.data if type(plan.options.data) is str else "data"
         yield label, first_text
         yield from other_lines
+        if plan.options.of == "records":
+            yield from (("note", note) for note in plan.data.source.notes_for_records())
 
     def _training_lines(self) -> Iterator[Line]:
         """Yield the summary lines about the model, architecture, rounds, update compression and privacy."""

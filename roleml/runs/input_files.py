@@ -22,11 +22,10 @@ _MOST_BYTES = 64_000_000
 
 def data_checksum(config: Any) -> str | None:
     """Return a checksum of the data files that a configuration names, or None if none is on this machine."""
-    paths = [unescaped(setting.value) for setting in settings(config) if _is_dataset_path(setting)]
     digest = hashlib.sha256()
     bytes_left = _MOST_BYTES
     has_files = False
-    for path in map(Path, sorted(set(paths))):
+    for path in data_paths(config):
         for file in _data_files(path):
             digest.update(os.fsencode(f"{file.relative_to(path)} {file.stat().st_size}\n"))
             if bytes_left and os.access(file, os.R_OK):  # otherwise, the dataset reports the error
@@ -38,6 +37,24 @@ def data_checksum(config: Any) -> str | None:
     if has_files:
         return digest.hexdigest()[:8]
     return None
+
+
+def data_paths(config: Any) -> list[Path]:
+    """Return the files and folders that the datasets of a configuration name."""
+    names = {unescaped(setting.value) for setting in settings(config) if _is_dataset_path(setting)}
+    return [Path(name) for name in sorted(names)]
+
+
+def changed_data(config: Any, since: Path) -> list[Path]:
+    """Return the data of a configuration that may have changed after the file `since` was written.
+
+    These are the files with a later time. If there are none, or no others, they are its `data_paths`.
+    """
+    paths = [path for path in data_paths(config) if os.path.exists(path)]
+    files = [file for path in paths for file in _data_files(path)]
+    written_ns = since.stat().st_mtime_ns if since.exists() else 0
+    later = [file for file in files if file.stat().st_mtime_ns >= written_ns]
+    return later if 0 < len(later) < len(files) else paths
 
 
 def with_moved_paths(before: Any, now: Any, homes: Collection[Path], *, has_checksum: bool = True) -> Any:

@@ -12,12 +12,14 @@ from typing import Any
 from roleml.library.frameworks.scikit_learn.options import FOR_ALL_ROUNDS, UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
+from roleml.names import SHORT_NAMES
 from roleml.runs.compare.differences import MISSING, differing_settings, format_distinctly, relevant_settings
 from roleml.runs.finding import runs_in, shown_path
-from roleml.runs.input_files import with_moved_paths
+from roleml.runs.input_files import DATA_CHECKSUM, changed_data, with_moved_paths
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
+from roleml.shared.collections.nested import value_at
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -25,6 +27,8 @@ NOTE = "settings.json"
 #: the options that may be lists with a value for each round
 _SCHEDULED = ("lr", "epochs", "num_epochs")
 _COMMANDS = ("experiment", "commands")
+#: the number of changed files that an error lists
+_MOST_NAMED_FILES = 5
 
 
 @dataclass(frozen=True)
@@ -85,24 +89,37 @@ class Saved:
         return None if run is None else run.details.get(OPTIONS)
 
     def require_same(
-        self, now: Saved, folder: Path, *, derived: Collection[str] = (), has_same_options: bool = False
+        self,
+        now: Saved,
+        folder: Path,
+        *,
+        derived: Collection[str] = (),
+        has_same_options: bool = False,
+        defaults: Mapping[str, Any] | None = None,
     ) -> None:
         """Raise CommandError if the settings `now` differ from those of the checkpoints in `folder`.
 
         `derived` has the names of the settings that RoleML has derived from the data and the model. If only
         these differ, the user has nothing to restore. With `has_same_options`, the roles of both runs were
-        generated from the same options, so the `keys_of_one_version` do not count.
+        generated from the same options, so the `keys_of_one_version` do not count. The `defaults` of the
+        library's datasets and models may be written out in one run, and left out in the other.
         """
         ignored = keys_of_one_version(self.given, now.given) if has_same_options else []
         changes = {
             text: names
-            for names, text in self._changed_settings(now, folder)
+            for names, text in self._changed_settings(now, folder, defaults or {})
             if not _overlaps(names, ignored)
         }
         if not changes:
             return
+        has_other_data = (DATA_CHECKSUM,) in changes.values()
+        changes = {text: names for text, names in changes.items() if names != (DATA_CHECKSUM,)}
+        has_other_settings = any(set(derived).isdisjoint(names) for names in changes.values())
+        has_other_source = any("source" in names for names in changes.values())
+        if has_other_data and not has_other_source:
+            raise _changed_data_error(now.settings, folder)
         listed = "; ".join(changes)
-        if not any(set(derived).isdisjoint(names) for names in changes.values()):
+        if not has_other_settings:
             raise cannot_continue(
                 folder,
                 "no option has changed, but this version of RoleML understands the data or the model in "
@@ -113,7 +130,9 @@ class Saved:
             "these settings to resume, or choose another folder for checkpoints to begin a new run"
         )
 
-    def _changed_settings(self, now: Saved, folder: Path) -> Iterator[tuple[tuple[str, ...], str]]:
+    def _changed_settings(
+        self, now: Saved, folder: Path, defaults: Mapping[str, Any]
+    ) -> Iterator[tuple[tuple[str, ...], str]]:
         """Yield each change from these settings to `now` that forbids resuming the checkpoints in `folder`.
 
         A change is the setting's key path, and a text such as "lr was 0.1, and is 0.2". More rounds, other
@@ -135,11 +154,34 @@ class Saved:
                 continue  # a solver's rounds stay the same, and only end later
             if names[-1] == "seed" and self.seed != now.seed:
                 continue
+            if _is_written_default(now.settings, names, values, defaults):
+                continue
             if MISSING in values and not _overlaps(names, changed_by_user):
                 continue  # a newer version of a class has another option, which nobody has set
             name = ".".join(Setting(names, (), None).plain)
             before, after = format_distinctly(values)
             yield names, f"{name} was {before}, and is {after}".replace(LOCAL_STEPS, "local_steps")
+
+
+def _is_written_default(
+    config: Any, names: tuple[str, ...], values: Sequence[Any], defaults: Mapping[str, Any]
+) -> bool:
+    """Return True if an argument of the library's data or models is unset or has its default each time."""
+    if names[-2:-1] != ("constructor_args",) or names[-1] not in defaults:
+        return False
+    element = value_at(config, *names[:-2])
+    if value_at(element, "constructor") != "data" and value_at(element, "class") not in SHORT_NAMES:
+        return False
+    return all(value in (MISSING, None, defaults[names[-1]]) for value in values)
+
+
+def _changed_data_error(config: Any, folder: Path) -> CommandError:
+    """Build the error for data files whose checksum is not that of the checkpoints in a folder."""
+    paths = changed_data(config, since=folder / NOTE)
+    named = ", ".join(str(shown_path(path)) for path in paths[:_MOST_NAMED_FILES]) or "their files are gone"
+    if len(paths) > _MOST_NAMED_FILES:
+        named += f", and {len(paths) - _MOST_NAMED_FILES:,} more"
+    return cannot_continue(folder, f"its data have changed ({named}). Restore them to resume")
 
 
 def keys_of_one_version(before: Any, now: Any) -> list[tuple[str, ...]]:

@@ -103,7 +103,7 @@ def test_its_shares_can_be_pickled_for_workers_that_are_not_forked():
 def test_a_resume_notices_other_samples(write):
     train("all.rec", rounds=1, checkpoint="saved")
     write("all.rec", X + 1, Y)
-    with pytest.raises(CommandError, match="data_checksum"):
+    with pytest.raises(CommandError, match=r"its data have changed \(all\.rec\)"):
         train("all.rec", rounds=2, checkpoint="saved", resume=True)
 
 

@@ -18,6 +18,7 @@ from roleml.experiments.short_form.expansion import complete
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.execution.format_survey import FormatDescriber
+from roleml.library.data import read
 from roleml.library.frameworks.lightning.model import LightningModel
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.rounds.evaluation import Measuring
@@ -230,6 +231,23 @@ class ReadsRoundAndValidates(ReadsRound):
 def test_clients_test_a_module_whose_optimiser_reads_the_round(cls: Any) -> None:
     run = federated.train(cls, points(120, 0), clients=2, rounds=2, quiet=True)
     assert run.result["clients.test_accuracy"] == pytest.approx(run.result["test_accuracy"])
+
+
+class GrowingLog(torch.utils.data.IterableDataset):
+    rows = 40
+
+    def __iter__(self) -> Any:
+        return zip(*points(self.rows), strict=True)
+
+
+def test_an_epoch_has_all_batches_of_a_stream_that_has_grown() -> None:
+    options: dict[str, Any] = {"test": 0, "validation": 0, "batch_size": 8, "shuffle": False}
+    log = GrowingLog()
+    data = read([log], in_steps=False, **options)
+    log.rows = 80
+    run = federated.train(mine.Classifier, data, rounds=1, quiet=True)
+    whole = federated.train(mine.Classifier, [points(80)], rounds=1, quiet=True, **options)
+    assert_same(run.model, whole.model)
 
 
 def test_a_rate_replaces_the_schedulers() -> None:

@@ -114,7 +114,7 @@ def test_checkpoints_may_be_part_of_their_run() -> None:
     assert len(list(Path().glob("*/saved/server.checkpoint"))) == len(list(Path().glob("*/saved"))) == 2
 
 
-def test_other_data_in_the_same_file_are_other_settings(capsys: pytest.CaptureFixture[str]) -> None:
+def test_other_data_in_the_same_file_end_a_resume_and_a_sweep(capsys: pytest.CaptureFixture[str]) -> None:
     rows = "x,y\n" + "".join(f"{i},{'ab'[i % 2]}\n" for i in range(60))
     Path("rows.csv").write_text(rows)
     Path("short.yaml").write_text("federated: {model: mlp, data: rows.csv, target: y, clients: 2, rounds: 1}")
@@ -124,7 +124,7 @@ def test_other_data_in_the_same_file_are_other_settings(capsys: pytest.CaptureFi
     first.refuse_other_results()
     Path("rows.csv").write_text(rows.replace("10,a", "10,b"))
     simulate("short", *RESUME, code=2)
-    assert "other settings: data_checksum was" in capsys.readouterr().err
+    assert "its data have changed (rows.csv)" in capsys.readouterr().err
     with pytest.raises(CommandError, match="its data files have changed"):
         first.refuse_other_results()
     simulate("short", "--seed=1")

@@ -17,10 +17,13 @@ from roleml.library.data.common.cache import Cache
 from roleml.library.data.common.decisions import (
     LOADS_AS_RELEASED,
     RESTARTS_EACH_PASS,
+    STREAM_LENGTHS,
     decisions_as_text,
     decisions_from_text,
 )
 from roleml.library.data.common.options import (
+    FOUND_SLOW,
+    IF_SLOW,
     IN_STEPS,
     REBATCHED_PARTS,
     SHUFFLED_AS,
@@ -31,7 +34,7 @@ from roleml.library.data.common.options import (
 )
 from roleml.library.data.common.source import Source
 from roleml.library.data.divided_data import Data, read_streams, with_unread_streams
-from roleml.library.data.in_python.streams import UnreadStreamsError, divides_anew
+from roleml.library.data.in_python.streams import SLOW_STREAM, UnreadStreamsError, divides_anew
 from roleml.library.data.reader_choice import divides_by_labels, open_source
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
@@ -136,7 +139,17 @@ def table(
     return batches(file, part, client, seed, **options)
 
 
-def _read_cached(
+def _read_cached(source: Any, arguments: dict[str, Any], **how: Any) -> Data:
+    """Call `_read_in_one_way`. If that meets a slow stream, call it again for a reading in steps."""
+    try:
+        return _read_in_one_way(source, arguments, **how)
+    except UnreadStreamsError as stopped:
+        if not stopped.is_slow:
+            raise
+        return _read_in_one_way(source, {**arguments, IN_STEPS: FOUND_SLOW}, **{**how, "stopped": stopped})
+
+
+def _read_in_one_way(
     source: Any,
     arguments: dict[str, Any],
     *,
@@ -157,10 +170,11 @@ def _read_cached(
     if "reader" in arguments:  # the cache must notice if the same name stands for new code
         arguments["reader"] = as_definition(arguments["reader"])
     stored_decisions = arguments.pop(STORED_DECISIONS, None)
-    in_steps = arguments.pop(IN_STEPS, False)
+    stream_rule = arguments.pop(IN_STEPS, False)
+    in_steps = bool(stream_rule) and stream_rule != IF_SLOW
     rebatched_parts = arguments.pop(REBATCHED_PARTS, ())
     if isinstance(source, Data):
-        read_streams(source, in_steps=in_steps)
+        read_streams(source, in_steps=stream_rule)
     if isinstance(source, Data) and stored_decisions == decisions_as_text({RESTARTS_EACH_PASS: True}):
         arguments = {**vars(source.options), **arguments}
         source = source._given
@@ -186,6 +200,7 @@ def _read_cached(
         known_as = token and [token, *sources[1:]]  # the source may be a list with a part for each client
         ways = ("trains_on_held_out", LOADS_AS_RELEASED, RESTARTS_EACH_PASS)
         old_ways = {way: decisions.get(way, False) for way in ways}
+        old_ways[STREAM_LENGTHS] = decisions.get(STREAM_LENGTHS, [])
         findings_key = [reader_token, options.reader, old_ways, in_steps]
         findings = partial(_findings_cache.get, sources, findings_key, dict, anew=anew, known_as=known_as)
         load = partial(
@@ -195,6 +210,7 @@ def _read_cached(
             findings=findings,
             in_steps=in_steps,
             stops_at_streams=stops_at_streams,
+            stops_if_slow=stream_rule == IF_SLOW,
             stopped=stopped,
             **old_ways,
         )
@@ -209,6 +225,9 @@ def _read_cached(
     data = copy.copy(data)
     data.options = options
     data.rebatched_parts = tuple(rebatched_parts)
+    if stream_rule == FOUND_SLOW and data.source.is_streamed and not data.has_slow_stream:
+        data.has_slow_stream = True
+        data.warnings = [*data.warnings, SLOW_STREAM]
     return data
 
 

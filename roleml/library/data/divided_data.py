@@ -22,7 +22,7 @@ from roleml.library.data.batching.stream_batches import share_class
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.cache import Cache
 from roleml.library.data.common.decisions import LOADS_AS_RELEASED, decisions_as_text
-from roleml.library.data.common.options import IN_STEPS, PARTS, STORED_DECISIONS, DataOptions
+from roleml.library.data.common.options import FOUND_SLOW, IN_STEPS, PARTS, STORED_DECISIONS, DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting, blocks
 from roleml.library.data.common.schema import Schema, moments
 from roleml.library.data.common.source import Source
@@ -64,6 +64,8 @@ class Data:
     """
 
     _logs_warnings = True
+    #: True if the streams are read in steps because one of them is slow
+    has_slow_stream = False
 
     def __init__(
         self, name: str, source: Source, options: DataOptions, stored_parts: Mapping[str, Any] | None = None
@@ -370,6 +372,7 @@ class Data:
             "schema": self.schema.to_dict(),
             "parts": self.parts.to_dict(),
             **self.source.loading_decisions(),
+            **({IN_STEPS: FOUND_SLOW} if self.has_slow_stream else {}),
         }
 
     @property
@@ -497,7 +500,7 @@ def with_unread_streams(read_later: Callable[..., Data]) -> Data:
     return data
 
 
-def read_streams(data: Data, *, in_steps: bool, loads_as_released: bool = False) -> None:
+def read_streams(data: Data, *, in_steps: bool | str, loads_as_released: bool = False) -> None:
     """Complete a result of `read` whose streams are unread. For the two ways, see `open_source`."""
     further: dict[str, Any] = {IN_STEPS: in_steps}
     if loads_as_released:

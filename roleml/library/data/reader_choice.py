@@ -79,6 +79,8 @@ def open_source(
     restarts_each_pass: bool = False,
     in_steps: bool = False,
     stops_at_streams: bool = False,
+    stops_if_slow: bool = False,
+    stream_lengths: Sequence[int] = (),
     stopped: UnreadStreamsError | None = None,
     findings: Callable[[], dict[Any, Any]] = dict,
 ) -> Source:
@@ -87,8 +89,9 @@ def open_source(
     If the options `validation` and `test` name further data, their samples are included. Their files are
     taken out of the training data, unless a continued run of an earlier release `trains_on_held_out`.
     For `loads_as_released` and `restarts_each_pass`, see `compat.py`, and for `findings`, see `ScanRules`.
-    A training `in_steps` does not look for the end of a stream. For `stops_at_streams`, see
-    `with_stored_streams`. A reading that has `stopped` goes on without calling the user's functions again.
+    A training `in_steps` does not look for the end of a stream. For `stops_at_streams`, `stops_if_slow` and
+    `stream_lengths`, see `with_stored_streams`.
+    A reading that has `stopped` does not call the user's functions again.
 
     Raises:
         FileNotFoundError: a path does not exist.
@@ -120,6 +123,8 @@ def open_source(
             warnings,
             may_store_whole=may_store_whole,
             stops_at_streams=stops_at_streams,
+            stops_if_slow=stops_if_slow,
+            lengths=stream_lengths,
         )
     warnings += warnings_for_single_pass(pieces, options)
     if any(hasattr(each.content, "column_names") and is_stream(each.content) for each in pieces):

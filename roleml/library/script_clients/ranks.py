@@ -31,6 +31,11 @@ class BatchDivider:
         self._own_count = 0
         self._client_count = 0
 
+    @property
+    def has_several_ranks(self) -> bool:
+        """False if this rank gets each whole batch."""
+        return self._place().size > 1
+
     def __call__(self, draw_batches: Callable[[], Iterator[list[int]]]) -> Iterator[list[int]]:
         """Return this rank's part of each batch of one pass. A batch is a list of sample positions."""
         rank, size = self._place()

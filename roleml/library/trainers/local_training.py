@@ -26,6 +26,7 @@ from roleml.library.algorithms import (
 )
 from roleml.library.algorithms.fedprox import mu_of
 from roleml.library.data.batching.batches import Batches
+from roleml.library.data.batching.stream_batches import StoredStreamBatches
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
 from roleml.library.declarations import declared
 from roleml.library.models.bases import PartsWriteable
@@ -276,6 +277,8 @@ class LocalTrainer:
 
         A model that needs several batches for a step says so in its method `count_step_batches`.
         """
+        if isinstance(data, StoredStreamBatches):
+            data.begin_epoch()
         if steps is not None:
             per_step = model.count_step_batches() if hasattr(model, "count_step_batches") else 1
             data = self.__positions.setdefault(prefix, DataPosition()).take(data, steps * per_step)

@@ -35,15 +35,17 @@ def short_options(short: Mapping[str, Any] | None) -> dict[str, Any] | None:
     return dict(plain({name: value for name, value in options.items() if value is not None} | overrides))
 
 
-def are_same_options(stored: Mapping[str, Any] | None, now: Mapping[str, Any] | None) -> bool:
+def are_same_options(
+    stored: Mapping[str, Any] | None, now: Mapping[str, Any] | None, of_run: Mapping[str, Any] | None = None
+) -> bool:
     """Return True if two results of `short_options` are known, and ask for the same training.
 
-    An option that one of them lacks has its default. The number of rounds, the seed and the places of files
-    are left to the caller, which has its own rules for them.
+    An option that one of them lacks has its default, which may be among those `of_run`. The number of rounds,
+    the seed and the places of files are left to the caller, which has its own rules for them.
     """
     if stored is None or now is None:
         return False
-    defaults = {name: field.default for name, field in TRAINING.fields.items()}
+    defaults = {name: field.default for name, field in TRAINING.fields.items()} | dict(of_run or {})
     for name in {*stored, *now} - {"rounds", "seed", *TRAINING_NOT_COMPARED}:
         old, new = (with_released_names(options.get(name, defaults.get(name))) for options in (stored, now))
         are_paths = name in MAY_BE_PATHS and isinstance(old, str) and isinstance(new, str)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from roleml.experiments.short_form.choices.options import DATA_KEYS, form_of
+from roleml.experiments.short_form.choices.options import DATA_KEYS, TRAINING, form_of
 from roleml.library.frameworks.table import ModelChoice
 from roleml.runs.json_values import plain
 from roleml.shared.named import Named, with_current_name
@@ -32,6 +32,7 @@ _STORED_FIELDS = ("options", "assumed", "model_arguments", "data", "checksum", "
 _DECIDING_OPTIONS = (*DATA_KEYS, "data", "model", "model_args", "loss", "scale_target", "start_from")
 #: Paths may change between the parts of a run. The checksums of their files are compared instead.
 MAY_BE_PATHS = ("data", "test", "validation", "start_from")
+_LOSS_OF_TASK = {"classification": "cross-entropy", "multilabel": "binary", "regression": "mse"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -116,13 +117,28 @@ class StoredDecisions:
         """
         return "scale" not in self.model_arguments and not self.has_first_guesses
 
+    @property
+    def defaults(self) -> dict[str, Any]:
+        """The values that options of the data and the model have in this run if nobody writes them."""
+        defaults = {name: TRAINING.fields[name].default for name in DATA_KEYS} | {"accumulate": 1}
+        if self.data is not None:
+            schema = self.data["schema"]
+            defaults["task"] = schema["task"]
+            defaults["normalize"] = bool(schema["inputs"])
+            defaults["clients"] = len(self.data["parts"]["clients"])
+            if "framework" not in self.model_arguments:  # else the model brings its own loss
+                defaults["loss"] = _LOSS_OF_TASK.get(schema["task"])
+        for name in {"task", "clients"} & set(self.options or ()):  # the user has chosen the stored value
+            defaults.pop(name, None)
+        return {name: value for name, value in defaults.items() if value is not None}
+
     def were_made_for(self, section: Mapping[str, Any]) -> bool:
         """Return True if a `federated` section has the data and model options that led to these guesses.
 
         The result is also True if those options were not stored.
         """
         options = with_current_name(self.options, section.get("model"))
-        return options is None or options == _deciding_options(section)
+        return options is None or self.defaults | options == self.defaults | _deciding_options(section)
 
 
 def _deciding_options(section: Mapping[str, Any]) -> dict[str, Any]:

@@ -57,23 +57,39 @@ def check_samples(stored: StoredDecisions, reading: Mapping[str, Any]) -> Mappin
     if data is not None:
         if data.checksum == stored.checksum:
             return _differing_decisions(stored.data, data)
+        if grown := _decisions_of_grown_streams(stored, seeded):
+            return grown
         if _input_columns(data.schema.to_dict()) == _input_columns(stored.data["schema"]):
-            _report_changed_samples(data, reading["source"])
+            _report_changed_samples(data, reading)
             return {}
     # The checksum of a table covers its inputs, so it can only be compared with the stored schema.
     decided = read_configured(with_data_decisions(seeded, stored.data))
     if decided.checksum != stored.checksum:
-        _report_changed_samples(decided, reading["source"])
+        _report_changed_samples(decided, reading)
     return stored.data
+
+
+def _decisions_of_grown_streams(stored: StoredDecisions, reading: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a run's decisions if its streams still begin with the samples that it has split, or `{}`."""
+    from roleml.library.data.common.decisions import STREAM_LENGTHS  # needs NumPy
+    from roleml.library.data.data import read_configured
+
+    if stored.data is None or STREAM_LENGTHS not in stored.data:
+        return {}
+    try:
+        data = read_configured(with_data_decisions(reading, stored.data))
+    except ValueError:  # they have become shorter, or some are not restartable
+        return {}
+    return stored.data if data.checksum == stored.checksum else {}
 
 
 def _differing_decisions(stored: Mapping[str, Any], data: Data) -> Mapping[str, Any]:
     """Return the decisions that make `data` the data of a run with the same samples, or `{}` if they are."""
-    from roleml.library.data.common.decisions import LOADS_AS_RELEASED  # needs NumPy
+    from roleml.library.data.common.decisions import LOADS_AS_RELEASED, STREAM_LENGTHS  # needs NumPy
 
     found = data.decisions
     is_same = all(json.dumps(found[key]) == json.dumps(stored[key]) for key in ("schema", "parts"))
-    needed = {} if is_same else stored
+    needed = {} if is_same else {key: value for key, value in stored.items() if key != STREAM_LENGTHS}
     if LOADS_AS_RELEASED in found.keys() - stored.keys() and not data.options.loader_workers:
         # the loader has got workers since the run began, and they would draw other random numbers
         return {**needed, LOADS_AS_RELEASED: True}
@@ -96,19 +112,22 @@ def _input_columns(schema: Mapping[str, Any]) -> list[tuple[str, str]]:
     return [(column["name"], column["kind"]) for column in schema["inputs"]]
 
 
-def _report_changed_samples(data: Data, source: Any) -> None:
+def _report_changed_samples(data: Data, reading: Mapping[str, Any]) -> None:
     """Warn that a run resumes with other samples than it began with, or with another order of them.
 
     Raises:
-        ValueError: the test split could have samples that the run has trained on. If `source`, the option
-            `data`, is a function, this is only a warning, since it may generate new samples in each call.
+        ValueError: the test split could have samples that the run has trained on. If the option
+            `data` is a function, this is only a warning, since it may generate new samples in each call.
     """
     changed = "the samples or their order differ from those with which the run began"
     leak = "its test part may have samples that it has trained on"
     remedy = "If your program shuffles or splits the data, give it a seed"
+    held_out_files = [reading[part] for part in ("validation", "test") if type(reading.get(part)) is str]
+    if held_out_files:  # the settings have no checksum of these
+        remedy += f". If {' or '.join(held_out_files)} has changed, restore it"
     if not data.holds_out_samples:
         warn_once(logger, f"{changed}, so the clients may have other samples than before. {remedy}")
-    elif _is_function(source):
+    elif _is_function(reading["source"]):
         warn_once(logger, f"{changed}. Unless your function makes new samples, {leak}. {remedy}")
     else:
         raise ValueError(f"{changed}, so {leak}. {remedy}")

@@ -22,7 +22,7 @@ from roleml.experiments.short_form.earlier.start_from import EarlierModel
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.experiments.short_form.earlier.stored_model import StoredModel
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.data.common.options import DIVISION, IN_STEPS, REBATCHED_PARTS
+from roleml.library.data.common.options import DIVISION, FOUND_SLOW, IF_SLOW, IN_STEPS, REBATCHED_PARTS
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import Data, read, read_streams
 from roleml.library.data.reader_choice import may_have_streams
@@ -193,21 +193,42 @@ class Plan(PlanOptions):
         source = with_objects(options["source"])
         if isinstance(source, Data):  # the result of `read`
             as_released = self.stored.collects_streams
-            read_streams(source, in_steps=bool(self.options.local_steps), loads_as_released=as_released)
+            read_streams(source, in_steps=self._stream_rule(), loads_as_released=as_released)
             if not source.clients:
                 raise option_error("data", "are not divided; pass 'clients' or 'by' to 'read'")
             if REBATCHED_PARTS in self.assumed:
                 options[REBATCHED_PARTS] = self.assumed[REBATCHED_PARTS]
             return {**options, "seed": source.options.seed}
-        if self.options.local_steps and may_have_streams(source, self.options.reader):
-            options[IN_STEPS] = True
         if "clients" not in options and isinstance(self.options.sizes, list):
             options["clients"] = len(self.options.sizes)
+        rule = self._stream_rule()
+        if rule and may_have_streams(source, self.options.reader):
+            if rule == IF_SLOW:  # all processes of the run must read alike, so this one decides
+                rule = FOUND_SLOW if self._has_slow_stream(options) else False
+            if rule:
+                options[IN_STEPS] = rule
         if "clients" not in options and not self._data_name_clients(options):
             options["clients"] = 1 if self.options.test_only else CLIENTS
         if "size" in options.keys() - self.given.keys() and self._read(options).source.noun != "images":
             del options["size"]
         return options
+
+    def _stream_rule(self) -> bool | str:
+        """Return the option `in_steps` for the clients' streams. A resumed run keeps its own."""
+        if self.options.local_steps:
+            return True
+        if self.stored.data is not None or self.stored.is_old:
+            return FOUND_SLOW if IN_STEPS in (self.stored.data or ()) else False
+        return IF_SLOW if self.options.fit and self.options.of != "records" else False
+
+    def _has_slow_stream(self, options: Mapping[str, Any]) -> bool:
+        """Read the data, and return True if a client's stream is too slow for a search for its end."""
+        if "clients" not in options:
+            options = {key: value for key, value in options.items() if key not in DIVISION[1:]}
+        try:
+            return self._read({**options, IN_STEPS: IF_SLOW}).has_slow_stream
+        except ValueError:  # the data may need further options, and else their next reading reports it
+            return False
 
     def _data_name_clients(self, options: Mapping[str, Any]) -> bool:
         """Read the data without dividing them, and return True if they define their own clients."""

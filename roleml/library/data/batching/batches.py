@@ -117,7 +117,7 @@ class Share:
         """Return all preprocessed samples, and their labels."""
         if not len(self):
             return np.empty((0, *self.schema.shape), np.float32), self.y
-        return self.finish.pair(*self.read(np.arange(len(self))))
+        return self.finish.pair(*self.read(np.arange(len(self.indices))))
 
     def in_batches(self, part: str, options: DataOptions, client: int | None) -> Batches:
         """Return the samples in batches, with the order and random items of the client with this number."""

@@ -14,12 +14,14 @@ import numpy as np
 
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
+from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.batching.batches import BEGAN_WITH_FIRST_ITEMS, Batches, Share
 from roleml.library.data.common.options import SOUGHT_END, BatchOptions, DataOptions
 from roleml.library.data.common.pickling import pickle_item
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.source import Source
 from roleml.library.data.in_python.item_sources import ItemSource
+from roleml.library.data.in_python.stored_items import SecondReading
 from roleml.library.data.in_python.training_items import TrainingItems
 from roleml.shared.errors import option_error
 
@@ -29,6 +31,10 @@ logger = logging.getLogger("roleml.data")
 _SUSPICIOUS_BATCHES = 10_000
 #: the size of the buffer in which an epoch shuffles a stream's items
 _SHUFFLED_BYTES = 16 << 20
+_RANKS_KEEP_COPY = (
+    "a stream has changed, but the ranks of a script can only divide the copy that was stored before round "
+    "1; use one rank for each client"
+)
 
 
 def _shuffle_in_buffer(items: Iterator[Any], generator: random.Random) -> Iterator[Any]:
@@ -48,18 +54,39 @@ def _shuffle_in_buffer(items: Iterator[Any], generator: random.Random) -> Iterat
 
 def share_class(source: Source, part: str) -> type[Share]:
     """Return the class for the shares of a part. Only training reads a stream; other parts are stored."""
-    return StreamShare if part == "train" and source.is_streamed else Share
+    if part != "train" or not isinstance(source, ItemSource):
+        return Share
+    if source.is_streamed:
+        return StreamShare
+    return StoredStreamShare if source.has_restartable_streams else Share
 
 
-class StreamShare(Share):
-    """The training samples of streams. The `indices` are only those of their first items."""
+class _ShareOfStreams(Share):
+    """The training samples of streams, whose number may change with each pass."""
 
     sample_source: ItemSource
-    #: the number of samples in the last pass, or None before the first
+    #: the number of samples in the last pass, or None unless that has streamed them
     streamed_samples: int | None = None
 
     def __len__(self) -> int:
         return self.streamed_samples or len(self.indices)
+
+
+class StoredStreamShare(_ShareOfStreams):
+    """The training samples of streams that are stored whole. An index reads the stored copy."""
+
+    def in_batches(self, part: str, options: DataOptions, client: int | None) -> Batches:
+        return StoredStreamBatches(self, options, client)
+
+    def check_records(self) -> None:
+        super().check_records()
+        if not self.data.clients:  # a simulation has these notes in its summary
+            for note in self.sample_source.notes_for_records():
+                warn_once(logger, note)
+
+
+class StreamShare(_ShareOfStreams):
+    """The training samples of streams. The `indices` are only those of their first items."""
 
     def __getitem__(self, index: int) -> Any:
         raise TypeError("the samples of a stream have no index; iterate over its batches")
@@ -89,9 +116,9 @@ class StreamBatches(Batches):
     client's weight. Before that, it is the number of the stored items that are for training.
     """
 
-    dataset: StreamShare
+    dataset: _ShareOfStreams
 
-    def __init__(self, share: StreamShare, options: BatchOptions, client: int | None, seed: int) -> None:
+    def __init__(self, share: _ShareOfStreams, options: BatchOptions, client: int | None, seed: int) -> None:
         if options.prefetch:
             raise option_error("prefetch", "has no effect on a stream that is read in each pass; remove it")
         super().__init__(share, "train", options, client, seed)
@@ -218,3 +245,92 @@ class StreamBatches(Batches):
             samples += len(items)
             share.streamed_samples = samples
             yield share.sample_source.stream_batch(number, items, share.data.targets.encode)
+
+
+class _NewReading(StreamBatches):
+    """One further reading of streams that are stored whole. It serves at most one pass."""
+
+    def __init__(
+        self, share: StoredStreamShare, options: BatchOptions, client: int | None, number: int
+    ) -> None:
+        """Read the streams up to their first new item. `number` is that of the pass."""
+        super().__init__(share, replace(options, prefetch=0), client, share.data.options.seed)
+        self._pass = number
+        with rng_state.seeded(f"{self._seed} {number}"):
+            differences = {stream.read_origin() for stream in self._streams}
+        has_other_items = SecondReading.OTHERS in differences
+        #: False if the stored items can stand for this reading
+        self.differs = has_other_items or (SecondReading.REORDERED in differences and not options.shuffle)
+        if has_other_items and any(stream.has_held_out for stream in self._streams):
+            warn_once(logger, str(Caveat(CaveatKind.FIRST_ITEMS_TESTED)))
+
+    def _batches(self) -> Iterator[Any]:
+        return self._finish(self._whole_pass())
+
+
+class StoredStreamBatches(Batches):
+    """The batches of streams that are stored whole. Each epoch reads the streams, to see if they change.
+
+    While they give the stored items, these are shuffled like a dataset. Otherwise, the epoch is that of a
+    stream which is not stored.
+    """
+
+    dataset: StoredStreamShare
+
+    def __init__(self, share: StoredStreamShare, options: DataOptions, client: int | None) -> None:
+        super().__init__(share, "train", options, client, options.seed)
+        self._options = options
+        self._client = client
+        #: the number of passes so far; None for a run that 1.0.0 has begun, which keeps the stored items
+        self._readings: int | None = 0
+        #: the batches of the last reading that was counted; None while the stored items are used
+        self._batch_count: int | None = None
+        #: True from `begin_epoch` until the streams are read
+        self._is_count_outdated = False
+
+    def begin_epoch(self) -> None:
+        """Let `number_of_batches` count again, since a training loop may stop after so many."""
+        self._is_count_outdated = True
+
+    @property
+    def expected_batches(self) -> int:
+        return self._batch_count or super().number_of_batches
+
+    @property
+    def number_of_batches(self) -> int:
+        """The number of batches in the current epoch. Before its pass, this reads the streams to count."""
+        if self._is_count_outdated:
+            reading = self._read_streams()
+            self._batch_count = None if reading is None else reading.number_of_batches
+        return self.expected_batches
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the state of the shuffling, and the number of passes."""
+        state = super().state_dict()
+        return state if self._readings is None else {**state, "readings": self._readings}
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore a result of `state_dict`."""
+        super().load_state_dict(state_dict)
+        self._readings = state_dict.get("readings")
+
+    def _batches(self) -> Iterator[Any]:
+        if self._is_count_outdated:
+            self._batch_count = None
+        reading = self._read_streams()
+        if self._readings is not None:
+            self._readings += 1
+        return super()._batches() if reading is None else reading._batches()
+
+    def _read_streams(self) -> _NewReading | None:
+        """Begin the reading for the next pass. Return None if that pass has the stored items."""
+        self._is_count_outdated = False
+        if self._readings is None:
+            return None
+        reading = _NewReading(self.dataset, self._options, self._client, self._readings + 1)
+        if reading.differs:
+            if not getattr(self.divider, "has_several_ranks", False):
+                return reading
+            warn_once(logger, _RANKS_KEEP_COPY)
+        self.dataset.streamed_samples = None
+        return None

@@ -26,6 +26,10 @@ STORED_DECISIONS = "stored_decisions"
 SHUFFLED_AS = "shuffled_as"
 #: the argument of `read` which says that the training has `local_steps`, so that a stream may have no end
 IN_STEPS = "in_steps"
+#: Further values of `IN_STEPS`, for a user's `fit`, which may take only some batches of an endless stream.
+#: The first one reads like False, and turns into the second, which reads like True, if a stream is slow.
+IF_SLOW = "if slow"
+FOUND_SLOW = "slow"
 #: the key in the state of a stream's batches which says that the stream was not read `IN_STEPS`
 SOUGHT_END = "sought_end"
 #: the argument of `read` with the parts in which the run's batch size replaces a loader's size of one

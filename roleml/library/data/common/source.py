@@ -201,6 +201,10 @@ class Source:
         """True if the samples for training are only the first items of streams."""
         return False
 
+    def notes_for_records(self) -> list[str]:
+        """Return notes on the way in which record-level DP reads these samples."""
+        return []
+
     @property
     def drops_last(self) -> bool:
         """True if the user's loader leaves out an incomplete last batch."""

@@ -13,7 +13,7 @@ import numpy as np
 from roleml.core.actor import rng_state
 from roleml.core.logs import warn_once
 from roleml.library.caveats import Caveat, CaveatKind
-from roleml.library.data.common.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS
+from roleml.library.data.common.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS, STREAM_LENGTHS
 from roleml.library.data.common.field_layout import FieldLayout
 from roleml.library.data.common.options import DataOptions, ReadOptions
 from roleml.library.data.common.reader_tools import Array
@@ -34,6 +34,10 @@ logger = logging.getLogger("roleml.data")
 
 _SKIPS_ITEMS = (
     "the items that are None are skipped, but count for a client's size; remove 'classes' to find them first"
+)
+_RECORDS_OF_STORED_COPY = (
+    "record-level DP needs fixed records, so each epoch trains on the copy of a stream that was stored "
+    "before round 1"
 )
 
 
@@ -72,6 +76,11 @@ class ItemSource(Source, ABC):
     @property
     def is_streamed(self) -> bool:
         return self.datasets.are_streams
+
+    @property
+    def has_restartable_streams(self) -> bool:
+        """True if streams are stored whole, and may still change."""
+        return any(each.origin is not None for each in self.datasets.of_streams)
 
     @property
     def drops_last(self) -> bool:
@@ -125,10 +134,15 @@ class ItemSource(Source, ABC):
                 "the numbers are of some items of each stream; an epoch reads a stream "
                 "to its end, so an endless one needs 'local_steps'"
             )
+        if any(each.are_only_reading for each in datasets.of_streams):
+            yield "a stream can be read only once, so each epoch trains on its stored copy"
         if not datasets.is_scanned:
             yield "with 'classes', the items are not scanned, so the run has no baseline"
         if datasets.has_sampler(train):
             yield f"the {some(datasets.samplers)} draws from each client's training part, and not in tests"
+
+    def notes_for_records(self) -> list[str]:
+        return [_RECORDS_OF_STORED_COPY] if self.has_restartable_streams else []
 
     def held_out_caveats(self) -> list[Caveat]:
         if not self.is_streamed:
@@ -150,7 +164,10 @@ class ItemSource(Source, ABC):
             return {}
         if datasets.restarts_each_pass:
             return {LOADS_AS_RELEASED: False}
-        return {LOADS_AS_RELEASED: False, RESTARTS_EACH_PASS: False}
+        decisions: dict[str, Any] = {LOADS_AS_RELEASED: False, RESTARTS_EACH_PASS: False}
+        if self.has_restartable_streams:
+            decisions[STREAM_LENGTHS] = [len(each) for each in datasets.of_streams if each.origin is not None]
+        return decisions
 
     @property
     def has_sought_stream_end(self) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import hashlib
 import mmap
 import pickle
+import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.common.pickling import pickle_item
 from roleml.library.data.common.progress import ScanProgress
 from roleml.library.data.common.reader_tools import IN_MEMORY_BYTES, Array, SpooledArray
@@ -27,12 +29,24 @@ MOST_SIZED_ITEMS = 1_000_000
 MOST_BYTES = 1 << 30
 #: the factor of these limits for a stream that may have no second reading
 _READ_ONCE_FACTOR = 10
+#: A stream without a length is slow if it has not ended after this time, and has fewer items a second.
+SLOW_AFTER_S = 10.0
+SLOW_BELOW_ITEMS_PER_S = 2000
 #: the system maps at least so much of a file for one access
 _MAPPED_AT_ONCE_BYTES = 1 << 16
 
 
+class SlowStreamError(Exception):
+    """A stream gives its items too slowly for a search for its end."""
+
+
 class StoredItems:
     """A dataset with items of a stream. Unless they are small, they are in a temporary file."""
+
+    #: the stream that these items replace as long as it gives them again; None if they always do
+    origin: Any = None
+    #: True if these items are all that a stream with only one reading has given
+    are_only_reading = False
 
     def __init__(self, content: Array, spans: Spans) -> None:
         self._content = content
@@ -90,10 +104,13 @@ def _release_pages(content: Any) -> None:
         content.madvise(mmap.MADV_DONTNEED)
 
 
-def read_whole(streams: Mapping[int, Any]) -> dict[int, StoredItems]:
+def read_whole(streams: Mapping[int, Any], *, stops_if_slow: bool) -> dict[int, StoredItems]:
     """Store all items of these numbered streams.
 
     After the first stream that exceeds the limits, only those are tried that may have no second reading.
+
+    Raises:
+        SlowStreamError: `stops_if_slow` is set, and a stream without a length is slow.
     """
     spans = {}
     is_exceeded = False
@@ -102,7 +119,7 @@ def read_whole(streams: Mapping[int, Any]) -> dict[int, StoredItems]:
             if is_exceeded and not _holds_iterator(stream):
                 continue
             with rng_state.seeded("stream train"):
-                written = _write_within_limits(stream, store)
+                written = _write_within_limits(stream, store, stops_if_slow=stops_if_slow)
             if written is None:
                 is_exceeded = True
             else:
@@ -111,12 +128,28 @@ def read_whole(streams: Mapping[int, Any]) -> dict[int, StoredItems]:
     return {number: StoredItems(content, each) for number, each in spans.items()}
 
 
+def read_beginnings(streams: Mapping[int, Any], lengths: Sequence[int]) -> dict[int, StoredItems]:
+    """Store so many items of these numbered streams as a resumed run had when it began."""
+    spans = {}
+    with SpooledArray() as store:
+        for (number, stream), length in zip(streams.items(), lengths, strict=True):
+            with rng_state.seeded("stream train"):
+                spans[number] = dict(
+                    enumerate(store.add(pickle_item(item)) for item in islice(stream, length))
+                )
+        content = store.array(np.uint8)
+    stored = {number: StoredItems(content, each) for number, each in spans.items()}
+    for number, items in stored.items():
+        items.origin = streams[number]
+    return stored
+
+
 def _holds_iterator(stream: Any) -> bool:
     """Return True if a stream, or one of its attributes, is an iterator, such as an open file or a cursor."""
     return any(isinstance(each, Iterator) for each in (stream, *vars(stream).values()))
 
 
-def _write_within_limits(stream: Any, store: SpooledArray) -> Spans | None:
+def _write_within_limits(stream: Any, store: SpooledArray, *, stops_if_slow: bool) -> Spans | None:
     """Store all items of a stream. Return None if it is too long for that."""
     length = len(stream) if hasattr(stream, "__len__") else 0
     factor = _READ_ONCE_FACTOR if _holds_iterator(stream) else 1
@@ -126,12 +159,27 @@ def _write_within_limits(stream: Any, store: SpooledArray) -> Spans | None:
     noun = "items" if length else "items at most (an endless stream needs 'local_steps' or 'in_steps')"
     progress = ScanProgress(length or most_items, noun)
     spans = {}
-    for place, item in enumerate(stream):
+    is_timed = stops_if_slow and not hasattr(stream, "__len__")
+    for place, item in enumerate(_unless_slow(stream) if is_timed else stream):
         spans[place] = store.add(pickle_item(item))
         if place >= most_items or spans[place][1] > factor * MOST_BYTES:
             return None
         progress.add(1)
     return spans
+
+
+def _unless_slow(stream: Any) -> Iterator[Any]:
+    """Yield a stream's items, or raise SlowStreamError. Only the time between two items counts."""
+    items = iter(stream)
+    yield from islice(items, 1)  # opening a file or a connection may take long
+    waited_s = 0.0
+    asked_s = time.monotonic()
+    for count, item in enumerate(items):
+        waited_s += time.monotonic() - asked_s
+        if waited_s > SLOW_AFTER_S and count < waited_s * SLOW_BELOW_ITEMS_PER_S:
+            raise SlowStreamError
+        yield item
+        asked_s = time.monotonic()
 
 
 class SecondReading(Enum):
@@ -153,20 +201,26 @@ def reopen(stream: Any) -> Iterator[Any] | None:
     return chain(first, items) if first else None
 
 
-def read_again(stream: Any, stored: StoredItems) -> SecondReading:
-    """Read a stream with other random numbers, up to the first item that its stored reading lacks."""
+def read_again(stream: Any, stored: StoredItems) -> tuple[SecondReading, Iterator[Any]]:
+    """Read a stream up to the first item that its stored reading lacks.
+
+    Return how the two readings differ, and all items of the new one, whose rest is read on demand.
+    """
     expected = stored.hashes()
+    indices = {content: index for index, content in enumerate(expected)}
     remaining = Counter(expected)
-    found = []
-    with rng_state.seeded("stream again"):
-        for item in reopen(stream) or ():
-            content = _hash(pickle_item(item))
-            if not remaining[content]:
-                return SecondReading.OTHERS
-            remaining[content] -= 1
-            found.append(content)
+    found: list[bytes] = []
+    repeated = (stored[indices[content]] for content in found)
+    items = reopen(stream) or iter(())
+    for item in items:
+        check_cancelled()
+        content = _hash(pickle_item(item))
+        if not remaining[content]:
+            return SecondReading.OTHERS, chain(repeated, [item], items)
+        remaining[content] -= 1
+        found.append(content)
     if not found:
-        return SecondReading.NONE
+        return SecondReading.NONE, repeated
     if len(found) < len(expected):
-        return SecondReading.OTHERS
-    return SecondReading.SAME if found == expected else SecondReading.REORDERED
+        return SecondReading.OTHERS, repeated
+    return (SecondReading.SAME if found == expected else SecondReading.REORDERED), repeated

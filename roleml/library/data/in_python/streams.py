@@ -1,8 +1,8 @@
 """The stored items that stand for each client's stream.
 
-Streams that end, and do not change from pass to pass, are stored whole, and so become ordinary datasets. Of
-other streams, one reading or a sample is stored, from which the guesses and the parts for validation and test
-come. `stream_batches.py` reads such a stream in each pass.
+Streams that end, and give the same items twice, are stored whole, and serve as ordinary datasets until they
+change. Of other streams, one reading or a sample is stored, from which the guesses and the parts for
+validation and test come. `stream_batches.py` reads both kinds in each pass.
 """
 
 from __future__ import annotations
@@ -28,10 +28,13 @@ from roleml.library.data.common.reader_tools import Piece, SpooledArray
 from roleml.library.data.in_python.keras_data import KerasSamples
 from roleml.library.data.in_python.scans import label_without_tensor
 from roleml.library.data.in_python.stored_items import (
+    SLOW_AFTER_S,
     SecondReading,
+    SlowStreamError,
     Spans,
     StoredItems,
     read_again,
+    read_beginnings,
     read_whole,
 )
 from roleml.library.floors import floors
@@ -61,14 +64,25 @@ _SAME_IN_EACH_EPOCH = (
 _TOO_LONG = (
     "a stream is too long to be stored, so each pass reads it again, and shuffles only neighbouring items"
 )
+_STORED_FOR_COUNTING = (
+    "the rule 'min_count' needs fixed rows, so a stream is read only once, and each epoch trains on that "
+    "stored copy"
+)
+SLOW_STREAM = (
+    f"a slow stream has not ended within {SLOW_AFTER_S:g} s, so the streams are not stored: 'fit' gets them "
+    "in their own order, and validation and test can only take their first items. To store them, give them "
+    "a __len__, or pass roleml.library.data.read(streams, in_steps=False) as the data. To choose this "
+    "reading without the wait, write in_steps=True there, or set 'local_steps'"
+)
 _SEEMS_SORTED = "a stream seems sorted by class, and cannot be shuffled as a whole; shuffle its source"
 
 
 class UnreadStreamsError(Exception):
-    """The clients have streams, and the caller has asked to stop before any item of them is used up."""
+    """The clients have streams, and the caller has asked to stop at them, or at one that `is_slow`."""
 
-    def __init__(self, pieces: list[Piece], warnings: list[str]) -> None:
-        super().__init__(pieces, warnings)
+    def __init__(self, pieces: list[Piece], warnings: list[str], is_slow: bool = False) -> None:
+        super().__init__(pieces, warnings, is_slow)
+        self.is_slow = is_slow
         self.pieces = pieces
         self.warnings = warnings
 
@@ -111,15 +125,19 @@ def with_stored_streams(
     *,
     may_store_whole: bool,
     stops_at_streams: bool,
+    stops_if_slow: bool,
+    lengths: Sequence[int],
 ) -> list[Piece]:
     """Replace each stream by its `StoredItems`, if each client has its own stream.
 
     Other streams stay as they are: they have to be divided or counted, and so are read to their end.
-    Without `may_store_whole`, the streams are read in each pass, and in their own order.
+    Without `may_store_whole`, the streams are read in each pass, and in their own order. A resumed run
+    whose streams have grown passes their first `lengths`.
 
     Raises:
         ValueError: an option or a site's rule does not work with streams.
-        UnreadStreamsError: `stops_at_streams` is set, and there is more than one way to read the streams.
+        UnreadStreamsError: `stops_at_streams` is set, and there is more than one way to read the streams. Or
+            `stops_if_slow` is set, and the search for the end of a stream would take long.
     """
     training = [piece for piece in pieces if piece.part in (None, "train")]
     streams = [piece for piece in training if is_stream(piece.content)]
@@ -129,6 +147,7 @@ def with_stored_streams(
     if len(streams) < len(training) or divides_anew(options):
         return [piece._replace(content=_with_required_end(piece.content)) for piece in pieces]
     if floors().min_count > 1:
+        warnings.append(_STORED_FOR_COUNTING)
         if all(hasattr(_without_loader(piece.content), "__len__") for piece in streams):
             return pieces
         if not may_store_whole:
@@ -138,12 +157,20 @@ def with_stored_streams(
     is_of_keras = any(isinstance(piece.content, KerasSamples) for piece in streams)
     if stops_at_streams and not is_of_keras and floors().min_count <= 1:
         raise UnreadStreamsError(pieces, warnings)
-    if any(getattr(piece.content, "num_workers", 0) for piece in streams):
-        warnings.append("a stream is read without its loader's workers, since its order would depend on them")
     known = findings()
     key = ("streams", len(pieces))
+    if stops_if_slow and "slow stream" in known:
+        raise UnreadStreamsError(pieces, warnings, is_slow=True)
     if key not in known:
-        known[key] = _store(pieces, options, may_store_whole=may_store_whole)
+        try:
+            known[key] = _store(
+                pieces, options, lengths, may_store_whole=may_store_whole, stops_if_slow=stops_if_slow
+            )
+        except SlowStreamError:
+            known["slow stream"] = True
+            raise UnreadStreamsError(pieces, warnings, is_slow=True) from None
+    if any(getattr(piece.content, "num_workers", 0) for piece in streams):
+        warnings.append("a stream is read without its loader's workers, since its order would depend on them")
     stored, further_warnings = known[key]
     warnings += further_warnings
     return list(stored)
@@ -178,7 +205,12 @@ class _EndingStream:
 
 
 def _store(
-    pieces: Sequence[Piece], options: DataOptions, *, may_store_whole: bool
+    pieces: Sequence[Piece],
+    options: DataOptions,
+    lengths: Sequence[int],
+    *,
+    may_store_whole: bool,
+    stops_if_slow: bool,
 ) -> tuple[list[Piece], list[str]]:
     """Return the pieces with `StoredItems` in the place of each stream, and warnings about that."""
     streams = {
@@ -186,9 +218,11 @@ def _store(
     }
     training = {at: stream for at, stream in streams.items() if pieces[at].part in (None, "train")}
     warnings: list[str] = []
-    # a reading of Keras's data calls their hooks, which count as an epoch
-    if may_store_whole and not any(isinstance(stream, KerasSamples) for stream in training.values()):
-        stored = _store_whole_or_samples(training, options, warnings)
+    is_of_keras = any(isinstance(stream, KerasSamples) for stream in training.values())
+    if lengths:
+        stored = read_beginnings(training, lengths)
+    elif may_store_whole and not is_of_keras:  # reading Keras's data calls their hooks, as an epoch does
+        stored = _store_whole_or_samples(training, options, warnings, stops_if_slow=stops_if_slow)
     else:
         stored = _store_samples(training, options)
     with SpooledArray() as store:
@@ -221,11 +255,16 @@ def _with_items(piece: Piece, items: StoredItems) -> Piece:
 
 
 def _store_whole_or_samples(
-    streams: dict[int, Any], options: DataOptions, warnings: list[str]
+    streams: dict[int, Any], options: DataOptions, warnings: list[str], *, stops_if_slow: bool
 ) -> dict[int, StoredItems]:
     """Store these numbered training streams in place of all their passes, if that suits all of them."""
-    whole = read_whole(streams)
-    again = {at: read_again(streams[at], items) for at, items in whole.items()}
+    needs_fixed_rows = floors().min_count > 1
+    whole = read_whole(streams, stops_if_slow=stops_if_slow and not (needs_fixed_rows or options.prefetch))
+    again = {}
+    for at, items in whole.items():
+        with rng_state.seeded("stream again"):
+            again[at], _ = read_again(streams[at], items)
+        items.are_only_reading = again[at] is SecondReading.NONE
     changes = {SecondReading.OTHERS} if options.shuffle else {SecondReading.OTHERS, SecondReading.REORDERED}
     has_changes = not changes.isdisjoint(again.values())
     if len(whole) < len(streams):
@@ -236,13 +275,15 @@ def _store_whole_or_samples(
         for at, items in whole.items():
             if again[at] is SecondReading.REORDERED and options.shuffle:
                 items.sort_by_content()
+            if not (items.are_only_reading or again[at] in changes or needs_fixed_rows):
+                items.origin = streams[at]
         return whole
     samples = _store_samples({at: each for at, each in streams.items() if at not in whole}, options)
     for items in samples.values():
         items.may_shuffle = True
         items.needs_restart = True
     for at, items in whole.items():
-        items.stream = copy.copy(items) if again[at] is SecondReading.NONE else streams[at]
+        items.stream = copy.copy(items) if items.are_only_reading else streams[at]
         items.may_shuffle = True
         items.are_unrecognisable = again[at] is SecondReading.OTHERS and _moves_labels(items, options)
         spread = range(0, len(items), max(1, len(items) // STORED_ITEMS))

@@ -14,7 +14,7 @@ from roleml.core.logs import warn_once
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
-from roleml.library.data.in_python.stored_items import StoredItems, reopen
+from roleml.library.data.in_python.stored_items import SecondReading, StoredItems, read_again, reopen
 from roleml.library.data.in_python.streams import hash_of, have_same_label
 
 logger = logging.getLogger("roleml.data")
@@ -22,6 +22,10 @@ logger = logging.getLogger("roleml.data")
 _LOST_ITEMS = (
     "a stream is too long to be stored and cannot begin anew, so the training would lack its first items; "
     "let its __iter__ begin anew each time, or use a dataset with an index"
+)
+_GIVES_NOTHING = (
+    "a stream has no items any more, or cannot be opened, so the training uses the copy that was stored "
+    "before round 1"
 )
 _SKIPS_EQUAL_ITEMS = (
     "the training skips further items of a stream that equal one for validation or test. If different "
@@ -37,7 +41,7 @@ class TrainingItems:
         self.number = number
         self._stored = stored
         self.stream = stored.stream
-        self.may_shuffle = stored.may_shuffle
+        self.may_shuffle = stored.may_shuffle or stored.stream is None
         self._needs_restart = stored.needs_restart
         self._options = options
         self._held_out = {stored.places[index] for index in held_out}
@@ -45,6 +49,26 @@ class TrainingItems:
     @cached_property
     def _hashes(self) -> dict[int, bytes]:
         return {place: hash_of(self._stored[index]) for index, place in enumerate(self._stored.places)}
+
+    @property
+    def has_held_out(self) -> bool:
+        """True if some of the stream's items are for validation or test."""
+        return bool(self._held_out)
+
+    def read_origin(self) -> SecondReading:
+        """Begin a new reading of a stream that is stored whole, for the next `iter`, and compare the two.
+
+        The stored items stand for a stream that has no `origin`, or gives nothing.
+        """
+        self.stream = self._stored
+        if self._stored.origin is None:
+            return SecondReading.SAME
+        difference, items = read_again(self._stored.origin, self._stored)
+        if difference is SecondReading.NONE:
+            warn_once(logger, _GIVES_NOTHING)
+        elif difference is not SecondReading.SAME:
+            self.stream = items
+        return difference
 
     def __iter__(self) -> Iterator[Any]:
         yield from self._without_held_out()

@@ -1,0 +1,76 @@
+"""A resume accepts defaults that are written out, and names the data files that have changed."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from roleml import federated
+from roleml.shared.usage import CommandError
+
+pytestmark = [pytest.mark.slow, pytest.mark.extra]
+
+DEFAULTS = {"batch_size": 32, "shuffle": True, "drop_last": False, "test": 0.2, "validation": 0.1}
+
+
+@pytest.fixture(autouse=True)
+def _with_tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("clinics").mkdir()
+    for step, name in enumerate(["north", "south"], 5):
+        rows = "".join(f"{row % step},{row * row % 11},{'ab'[row % step > 2]}\n" for row in range(60))
+        file = Path("clinics", f"{name}.csv")
+        file.write_text(f"age,dose,ill\n{rows}")
+        os.utime(file, (1e9, 1e9))
+
+
+def train(rounds: int, **options: Any) -> federated.Trained:
+    usual = {"model": "mlp", "data": "clinics", "target": "ill", "checkpoint": "saved", "resume": True}
+    return federated.train(**usual | options, rounds=rounds, quiet=True)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [({}, {**DEFAULTS, "task": "classification", "normalize": True}), (DEFAULTS, {})],
+    ids=["added", "removed"],
+)
+def test_a_default_may_be_written_out_in_one_part_of_a_run(first: Any, second: Any) -> None:
+    begun = train(1, **first)
+    continued = train(2, **second)
+    assert continued.folder == begun.folder
+    whole = train(2, checkpoint="other")
+    np.testing.assert_array_equal(*(run.predict_proba("clinics/north.csv") for run in (continued, whole)))
+
+
+def test_the_defaults_of_a_torch_module_may_be_written_out() -> None:
+    begun = train(1, model="torch.nn.Linear")
+    assert train(2, model="torch.nn.Linear", loss="cross-entropy", accumulate=1).folder == begun.folder
+
+
+@pytest.mark.parametrize(("name", "value"), [("batch_size", 16), ("shuffle", False), ("normalize", False)])
+def test_another_value_than_the_default_is_another_run(name: str, value: Any) -> None:
+    train(1)
+    with pytest.raises(CommandError, match=f"{name} was default, and is {value}"):
+        train(2, **{name: value})
+
+
+@pytest.mark.parametrize("data", ["clinics", ["clinics/north.csv", "clinics/south.csv"]], ids=str)
+def test_a_resume_names_the_changed_file(data: Any) -> None:
+    train(1, data=data)
+    with Path("clinics/south.csv").open("a") as file:
+        file.write("3,4,b\n")
+    with pytest.raises(CommandError, match=r"its data have changed \(clinics.south\.csv\)"):
+        train(2, data=data)
+
+
+def test_a_resume_names_the_folder_if_no_file_has_a_later_time() -> None:
+    train(1)
+    with Path("clinics/south.csv").open("a") as file:
+        file.write("3,4,b\n")
+    os.utime("clinics/south.csv", (1e9, 1e9))
+    with pytest.raises(CommandError, match=r"its data have changed \(clinics\)"):
+        train(2)
