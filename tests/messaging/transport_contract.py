@@ -361,8 +361,8 @@ class TransportContract:
         size = 3 << 20  # which is sent in chunks
         for kind, name in ((Kind.TASK, "old"), (Kind.TASK, "new"), (Kind.CANCEL, "old"), (Kind.TASK, "last")):
             a.send("b/role.work", kind=kind, id=name, content=None if kind is Kind.CANCEL else bytes(size))
-        if b.transport.keeps_tasks:  # a busy broker may still be storing them
-            assert [a.inbox.stored.get(timeout=DEADLINE_S).id for _ in range(3)] == ["old", "new", "last"]
+            if kind is Kind.TASK and b.transport.keeps_tasks:  # otherwise, the cancellation stops the upload
+                assert a.inbox.stored.get(timeout=DEADLINE_S).id == name
         b.flush(a)
         b.transport.open("role")
         arrived = [b.inbox.next()[0] for _ in range(3 if b.transport.keeps_tasks else 0)]
