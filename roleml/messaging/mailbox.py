@@ -84,6 +84,7 @@ class Mailbox:
         self._needs: list[Callable[[str], bool]] = []
         self._on_event: Callable[[Envelope, Callable[[], Any]], None] = lambda envelope, decode: None
         self._on_presence: list[Callable[[str, Presence], None]] = []
+        self._on_outage: Callable[[], None] | None = None
         self._on_end: Callable[[str], None] | None = None
 
     # what the actor plugs in before start, besides the handlers of `server`
@@ -109,6 +110,10 @@ class Mailbox:
         It is called like the handlers of `on_presence`, and in order with them.
         """
         self._on_end = handler
+
+    def on_outage(self, handler: Callable[[], None]) -> None:
+        """Call ``handler()`` when the connection is lost, before any later event. It must not block."""
+        self._on_outage = handler
 
     # the life of the actor
 
@@ -495,6 +500,11 @@ class Mailbox:
         peer = self._peers.actors.get(actor)
         return peer is not None and peer.is_down
 
+    def was_lost(self, actor: str) -> bool:
+        """Return True if the last process of a watched actor that has ended may have had unsent events."""
+        peer = self._peers.actors.get(actor)
+        return peer is not None and peer.was_lost
+
     def unwatch(self, actor: str) -> None:
         """Stop following an actor that is down, unless it is still needed."""
         self._peers.unwatch(actor, self._is_needed)
@@ -584,8 +594,11 @@ class Mailbox:
         self.in_order_with_news(actor, tell)
 
     def ended(self, actor: str, incarnation: str, *, is_complete: bool) -> None:
-        self._peers.record_end(actor, incarnation, End.STOPPED if is_complete else End.LOST)
-        self._report_end(actor)
+        if actor != self.name:
+            self._peers.record_end(actor, incarnation, End.STOPPED if is_complete else End.LOST)
+            self._report_end(actor)
+        elif self._on_outage is not None:
+            self._on_outage()
 
     def _check_superseded(self, actor: str, was_wrong: bool) -> None:
         """Find out which of two incarnations is running, since a late message may be from the older one."""

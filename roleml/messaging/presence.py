@@ -45,6 +45,8 @@ class Peer:
 
     is_watched: bool = True
     is_down: bool = False
+    #: true if its last end was not a complete stop, even that of a process which has sent no control
+    was_lost: bool = False
     #: the sender of the latest control or answer to one, and the sender before it
     current: Incarnation | None = None
     previous: Incarnation | None = None
@@ -155,6 +157,8 @@ class Peers:
         """Record how an incarnation has ended. An empty id, in the news or in the record, matches any."""
         with self._records_lock:
             peer = self.actors.get(actor)
+            if peer is not None and not peer.is_down:
+                peer.was_lost = end is End.LOST
             if peer is None or peer.current is None:
                 return
             ended = peer.find(incarnation_id) if incarnation_id and peer.current.id else peer.current

@@ -119,6 +119,8 @@ class Receiver(Protocol):
 def report_end(receiver: Receiver, actor: str, incarnation: str, *, is_complete: bool) -> None:
     """Tell a receiver which process of a watched actor has ended, if it has the optional method ``ended``.
 
+    With the receiver's own name as `actor`, this reports a lost connection, before any later event.
+
     Args:
         incarnation: the `Transport.incarnation` of that process, or an empty string for the latest one.
         is_complete: True if it has announced its stop after all its events.

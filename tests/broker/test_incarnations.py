@@ -213,6 +213,33 @@ def test_the_unsent_events_of_a_source_that_ends_are_reported(
         wait_until(lambda: "L/listener may have missed events of S/source.news" in caplog.text)
 
 
+def test_a_source_that_is_lost_before_it_has_accepted_a_follower_may_have_emitted(
+    actors, line, far_url, caplog, monkeypatch
+):
+    monkeypatch.setattr(publisher, "RECONNECT_S", 0.0)
+    monkeypatch.setattr(event_subscribers, "RETURN_S", 0.0)
+    listen(actors)
+    source, gate = actors.make("S", {"source": Emitter()}, broker=far_url), Gate()
+    source._mailbox.executor.submit((("L", ""), ("S", "source")), gate.pass_through)
+    source.start()
+    wait_until(lambda: source._mailbox.executor.backlog(lambda _: True))
+    line.cut()
+    wait_until(lambda: "L/listener may have missed events of S/source.news" in caplog.text)
+    gate.open()
+    source.kill()
+
+
+def test_a_whole_process_of_a_source_may_have_passed_during_an_outage(actors, line, far_url, caplog):
+    listener = listen(actors, broker=far_url)
+    line.cut()
+    with actors.start("S", {"source": Emitter()}):
+        wait_until(lambda: not listener.base.is_connected())
+    line.mend()
+    wait_until(lambda: listener.base._parts.events._inlets.all()[0].position.is_in_doubt)
+    start_source(actors)
+    wait_until(lambda: "L/listener may have missed events of S/source.news" in caplog.text)
+
+
 def test_a_lost_source_that_returns_proves_that_no_event_is_missing(
     actors, line, far_url, caplog, monkeypatch
 ):

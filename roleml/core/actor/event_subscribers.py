@@ -72,6 +72,7 @@ class Events:
         self.losses = losses
         self._inlets = Inlets(dispatch.lock)
         mailbox.on_event(self._arrive)
+        mailbox.on_outage(self._begin_outage)
         mailbox.watched_while(lambda actor: bool(self._inlets.of(actor)))
         if not is_clock_virtual():  # there, further news would change the run that a seed gives
             mailbox.watched_while(losses.ended.__contains__)
@@ -127,8 +128,8 @@ class Events:
         if inlet is None:
             logger.debug("%s/%s.%s has no more subscribers in this actor", *origin[0], origin[1])
             return
-        if origin[0][0] != self._mailbox.name and (missing := inlet.position.arrive(sequence)):
-            self._mailbox.executor.submit(("missed",), lambda _: self.losses.report(inlet, Gap(missing)))
+        if origin[0][0] != self._mailbox.name and (gap := inlet.position.arrive(sequence)) is not None:
+            self._mailbox.executor.submit(("missed",), lambda _: self.losses.report(inlet, gap))
         for each in inlet.all():
             if each.one_at_a_time:
                 self._event_dispatch.watch_backlog(each.subscriber)
@@ -384,6 +385,8 @@ class Events:
         asked: list[Pending] = []
         for inlet in self._inlets.all():
             concerned = self.losses.concerned(inlet)
+            # The source tells the next process only of later events that meet the conditions.
+            inlet.is_unproven |= inlet.position.is_filtered and inlet.position.is_accepted
             self._report_unproven(inlet)
             if not (inlet.registered and inlet.position.stream and concerned):
                 continue
@@ -476,16 +479,20 @@ class Events:
         self._doubt_unless_stopped(inlet)
         may_return = inlet.incarnation is not None and inlet.incarnation.end is End.LOST
         if inlet.position.interrupt():
-            inlet.is_unproven = True
-            if may_return and all(each.tag for each in inlet.all()):
-                shared_clock().after(RETURN_S, partial(self._report_unproven, inlet))
-            else:
-                self._report_unproven(inlet)
+            self._warn_of_last_events(inlet, may_return=may_return)
         with inlet.gate:
             inlet.registered, inlet.discontinued, inlet.incarnation = False, discontinued, None
             self._mailbox.transport.unsubscribe(*inlet.origin)
             inlet.lose()
             self._end(inlet, ())
+
+    def _warn_of_last_events(self, inlet: Inlet, *, may_return: bool) -> None:
+        """Warn that events may be missing. A lost source first gets time to return, if all handlers wait."""
+        inlet.is_unproven = True
+        if may_return and all(each.tag for each in inlet.all()):
+            shared_clock().after(RETURN_S, partial(self._report_unproven, inlet))
+        else:
+            self._report_unproven(inlet)
 
     def _report_unproven(self, inlet: Inlet) -> None:
         """Warn once that the last events of a source may be missing, unless it has answered again."""
@@ -493,11 +500,18 @@ class Events:
         if is_unproven and inlet.position.is_in_doubt:
             self.losses.report(inlet, POSSIBLE_GAP)
 
+    def _begin_outage(self) -> None:
+        for inlet in self._inlets.all():
+            if inlet.origin.source.actor_name != self._mailbox.name:
+                inlet.position.begin_outage()
+
     def record_outage(self) -> list[str]:
         """Record that this actor was disconnected, and return the actors of its sources."""
         inlets = self._inlets.all()
         for inlet in inlets:
-            inlet.position.doubt()
+            # A whole process of an absent source may have come and gone. A simulated device would hear of it.
+            if inlet.position.is_accepted or self._mailbox.transport.connects_processes:
+                inlet.position.doubt()
         return list(dict.fromkeys(inlet.origin.source.actor_name for inlet in inlets))
 
     def ask_again(self, actor: str, role: str = "", *, has_reconnected: bool = False) -> None:
@@ -515,8 +529,13 @@ class Events:
             try:
                 self._register("", inlet, has_reconnected=has_reconnected)
             except (RoleInteractionError, NoSuchRoleError, StatusError) as e:
-                if isinstance(e.__cause__, MsgConnectionError) or inlet.registered:
-                    continue  # its presence will tell that it is lost, or it has accepted a later request
+                if inlet.registered:  # it has accepted a later request
+                    continue
+                if isinstance(e.__cause__, MsgConnectionError):  # its presence tells that it is down
+                    if self._mailbox.was_lost(actor) and not inlet.position.is_accepted:
+                        inlet.position.doubt()  # it was ready, and may have emitted
+                        self._warn_of_last_events(inlet, may_return=True)
+                    continue
                 missing = isinstance(e, ChannelNotFoundError)
                 level = logging.ERROR if missing else logging.INFO
                 logger.log(

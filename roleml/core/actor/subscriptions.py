@@ -102,6 +102,8 @@ class Position:
         self._expected = 0
         #: true if the broker has left out events since the last report, or if they were missed
         self._has_skipped = False
+        #: true if such a skip has been reported since the last outage began
+        self._has_reported_skip = False
         #: the number of the latest event; events may overtake the answer to a subscription
         self._newest = 0
 
@@ -115,23 +117,34 @@ class Position:
         """True if an outage may have cost events, and no number has shown yet whether it has."""
         return self._is_in_doubt
 
-    def arrive(self, sequence: int) -> int:
-        """Record an event, and return the number of missing ones just before it."""
+    def arrive(self, sequence: int) -> Gap | None:
+        """Record an event, and return the missing ones just before it, if there are any."""
         with self._lock:
             self._newest = sequence
             if not self._is_accepted or sequence <= self.last:
-                return 0
+                return None
             missing = sequence - self.last - 1
             self.last = sequence
-            if missing and self.is_filtered:
-                self._has_skipped = True
-                return 0
-        return missing
+            if not missing:
+                return None
+            if not self.is_filtered:
+                return Gap(missing)
+            self._has_skipped = True
+            if not self._is_in_doubt or self._has_reported_skip:
+                return None
+            self._has_reported_skip = True
+            return POSSIBLE_GAP
+
+    def begin_outage(self) -> None:
+        """Record that this actor has just lost its connection. Earlier skips were the filter's."""
+        with self._lock:
+            self._has_skipped = self._has_reported_skip = False
+        self.doubt()
 
     def doubt(self) -> None:
         """Record that this actor was disconnected, or that the source has ended without a proper stop."""
         with self._lock:
-            self._is_in_doubt = self.stream is not None
+            self._is_in_doubt = self._is_accepted or self._was_interrupted
 
     def interrupt(self) -> bool:
         """Record that the source is absent or lost. Return True if its last events may be missing."""
@@ -173,16 +186,18 @@ class Position:
             is_newest_of_old_stream = self._is_accepted and self._newest == last_before
             self.last = emitted if is_newest_of_old_stream else max(emitted, self._newest)
             self.stream = stream
-            self._is_accepted, self._has_skipped = True, False
+            self._is_accepted = True
+            self._has_skipped = self._has_reported_skip = False
             return gap
 
     def _resume_at(self, emitted: int) -> Gap:
         """Expect the events of an outage. With a filter, any skipped number may be a missed event."""
         self._expected = emitted
-        if not self.is_filtered or (emitted <= self.last and not self._has_skipped):
+        has_unreported_skip = self._has_skipped and not self._has_reported_skip
+        self._has_skipped = self._has_reported_skip = False
+        if not self.is_filtered or (emitted <= self.last and not has_unreported_skip):
             return Gap()
         self.last = max(self.last, emitted)
-        self._has_skipped = False
         return POSSIBLE_GAP
 
     def give_up_until(self, stream: int, sequence: int) -> Gap:

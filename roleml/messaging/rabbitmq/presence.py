@@ -233,6 +233,8 @@ class PresenceMonitor:
     def disconnected(self) -> None:
         """Let no actor count as down while this process is disconnected."""
         self._patient_until_s = float("inf")
+        for member, receiver in dict(self._receivers).items():
+            report_end(receiver, member, "", is_complete=False)
 
     def connected_again(self) -> None:
         """Check which actors have left. Others may have lost the same broker, and get time to reconnect."""
@@ -331,7 +333,11 @@ class PresenceMonitor:
             return
 
         def take_confirmed() -> None:
-            if not decoy.returned and contact.has_stopped:  # a foreign binding takes all pings
+            if not contact.has_stopped:  # it is down, or its successor is ready
+                return
+            if decoy.returned:  # so the other ping has reached a successor
+                self._ask_for_outcomes(actor)
+            else:  # a foreign binding takes all pings
                 self.count_as_down(actor, "it has announced this")
 
         self._ping(actor)

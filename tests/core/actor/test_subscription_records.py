@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from roleml.core.actor.conditions import parse_conditions
-from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Subscription
+from roleml.core.actor.event_gaps import POSSIBLE_GAP, Gap
+from roleml.core.actor.subscriptions import ChannelID, Inlet, Inlets, Position, Subscription
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 
@@ -72,6 +73,27 @@ def test_events_are_filtered_only_if_every_subscription_asks_for_a_value() -> No
     assert len(inlet.filters() or ()) == 2
     inlet.add(subscription("c", n__gt=2))
     assert inlet.filters() is None
+
+
+@pytest.mark.parametrize(
+    ("arrivals", "emitted", "gaps"),
+    [
+        ([], 3, [Gap()]),
+        ([4], 4, [None, Gap()]),
+        ([], 5, [POSSIBLE_GAP]),
+        ([6, 8], 7, [POSSIBLE_GAP, None, Gap()]),
+    ],
+)
+def test_an_outage_under_a_filter_is_reported_at_the_first_skipped_number(
+    arrivals: list[int], emitted: int, gaps: list[Gap | None]
+) -> None:
+    position = Position()
+    position.is_filtered = True
+    position.accept(1, 0, 0, Gap())
+    assert position.arrive(3) is None
+    position.begin_outage()
+    assert [*map(position.arrive, arrivals), position.accept(1, emitted, 3, Gap())] == gaps
+    assert position.arrive(20) is None
 
 
 def test_a_channel_has_one_inlet_and_a_later_one_has_a_higher_number() -> None:
