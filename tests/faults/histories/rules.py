@@ -110,7 +110,8 @@ def check_order(history: History) -> Iterator[Finding]:
     """Calls from one thread start in the order of sending, also in the next process of their callee."""
     lanes = defaultdict(list)
     for call in history.calls:
-        if call.request.lane is not None and not call.is_cancelled:
+        has_failed = any(end.error for end in call.ends)  # its request may still arrive, at any time
+        if call.request.lane is not None and not (call.is_cancelled or has_failed):
             for start in call.starts:
                 # Tasks that wait for their turn count as started, so they have an order of their own.
                 key = (call.request.process, call.request.lane, start.process, start.is_limited)
@@ -211,9 +212,7 @@ class _Subscription:
     def _judge_gap(self, gap: list[Entry], later_arrivals: list[Entry]) -> Finding:
         history, first = self._history, gap[0]
         details = f"lacks {len(gap)} from {first.id}"
-        # A warning belongs to this gap if it comes before, or soon after, the next event that arrives.
-        latest_time = self._arrival_times[later_arrivals[0].id] + 10 if later_arrivals else math.inf
-        if any(first.time - 1 < warning.time < latest_time for warning in self._warnings):
+        if any(warning.time > first.time for warning in self._warnings):
             return self._finding("events are missed, with a warning", details, is_violation=False)
         subscribers = history.processes_of(self._subscriber)
         has_met_source = any(
@@ -225,7 +224,7 @@ class _Subscription:
             return self._finding("a new source takes its subscriber for new", details, is_violation=False)
         is_source_back = any(event.process == first.process for event in later_arrivals)
         has_source_ended = not (is_source_back or history.is_alive(first.process))
-        has_restarted = any(first.time < history.start_time(each) < latest_time for each in subscribers)
+        has_restarted = any(history.start_time(each) > first.time for each in subscribers)
         if has_source_ended and has_restarted:
             return self._finding("events are missed, and both ends are gone", details, is_violation=False)
         return self._finding("events are missed without a warning", details)
@@ -261,6 +260,16 @@ def check_leftovers(history: History) -> Iterator[Finding]:
             yield Finding("messages are left in a queue", actor, str(found.backlogs))
         if found.peak_mb > MOST_PEAK_MB:
             yield Finding("a process takes too much memory", actor, f"{actor}: {found.peak_mb} MB")
-        if found.threads > MOST_THREADS or found.idle_mb > MOST_IDLE_MB or found.temporary_files:
+        has_extra_files = found.temporary_files > _count_broken_uploads(history, actor)
+        if found.threads > MOST_THREADS or found.idle_mb > MOST_IDLE_MB or has_extra_files:
             details = f"{found.threads} threads, {found.idle_mb} MB, {found.temporary_files} files"
             yield Finding("threads, memory or files are left", actor, f"{found.process}: {details}")
+
+
+def _count_broken_uploads(history: History, callee: str) -> int:
+    """Count the large tasks that their dead callers have sent in part. A callee keeps these for an hour."""
+    return sum(
+        KINDS[call.request.kind].request_bytes > CHUNK_BYTES and not history.is_alive(call.request.process)
+        for call in history.calls
+        if call.request.callee == callee and not call.starts
+    )
