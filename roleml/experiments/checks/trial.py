@@ -140,7 +140,7 @@ def model_warnings(plan: Plan, description: Description, model: Any, sample: Dat
 
 def features_for_sample(plan: Plan, description: Description, sample: Data | None) -> list[str]:
     """Return the features that sites need to train the model on data like `sample`."""
-    if description.model is None or plan.options.model is None:
+    if plan.choices is None or description.model is None or plan.options.model is None:  # as for trees
         return []
     choice = description.model.choice
     return choice.framework.features_for_sample(trial_of(plan), dict(choice.arguments), sample)
