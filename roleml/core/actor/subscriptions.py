@@ -177,8 +177,6 @@ class Position:
                 gap = POSSIBLE_GAP if emitted or was_in_doubt else Gap()
             elif is_same_stream:
                 gap = Gap(emitted - self.last, Certainty.EXACT if stream else Certainty.AT_LEAST)
-                if was_in_doubt and not gap and self._has_skipped:
-                    gap = POSSIBLE_GAP
             elif was_in_doubt:  # an earlier stream may have had further events
                 gap = Gap(emitted, Certainty.AT_LEAST) if emitted else POSSIBLE_GAP
             else:
