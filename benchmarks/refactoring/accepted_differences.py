@@ -28,6 +28,11 @@ class Accepted:
 #: A new release empties this list.
 ACCEPTED: list[Accepted] = [
     Accepted(
+        runs=["algorithm/fedbn"],
+        values=["model.safetensors/*", "result/*"],
+        test="tests/federated/test_chosen_round.py::test_the_weights_are_those_of_a_run_that_stops_at_the_named_round",
+    ),
+    Accepted(
         runs=["model/lasso", "model/poisson", "model/poisson-approximate", "resumed/lasso"],
         values=["model.npz/*", "rounds/*", "result/*"],
         test="tests/federated/test_solver.py::test_a_short_run_on_similar_clients_is_as_good_as_the_mean_of_their_fits",
