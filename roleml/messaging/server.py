@@ -6,6 +6,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -24,7 +25,7 @@ from roleml.messaging.envelope import (
     Remarked,
     remark_of,
 )
-from roleml.messaging.exceptions import CodecError
+from roleml.messaging.exceptions import CodecError, DecodeError
 from roleml.messaging.signing import SigningCodec
 from roleml.messaging.stats import MessageStats
 from roleml.messaging.tracing import Tracing
@@ -105,6 +106,8 @@ class Server:
         self.accept: dict[Kind, Accept] = {}
         #: raises what `accept` would for a task, without needing its content
         self.check_task: Callable[[Envelope], None] = lambda _: None
+        #: gets a task that was cancelled before its start, since later ones may build on its payloads
+        self.on_skipped: Callable[[Request], None] = lambda _: None
         self.describe: Describe = _describe_plainly
         self.pace: Pace | None = None
         self.tracing: Tracing | None = None
@@ -284,10 +287,12 @@ class Server:
     ) -> None:
         task = None if cancellation is None else (envelope.source[0], envelope.id)
         try:
-            if task is None or task in self._tasks:  # otherwise it was cancelled
+            if task is None or task in self._tasks:
                 value = self._handle(envelope, cancellation, held, started)
                 if envelope.id:
                     self._answer_value(envelope, value, serving)
+            else:
+                self._skip_cancelled(envelope, held.pop())
         except NotTakenError as e:
             logger.info(
                 "%s of %s will run in the next process of this actor: %s",
@@ -309,6 +314,15 @@ class Server:
                 finished = None if self._unanswered else self._finished
             if finished is not None:
                 finished.set()
+
+    def _skip_cancelled(self, task: Envelope, body: Body | Exception) -> None:
+        """Pass a cancelled task to `on_skipped`, unless that would unpickle it or read a whole backlog."""
+        may_be_in_backlog = self._silent or (task.target[1], task.channel) in self._limits
+        if isinstance(body, Exception) or body.pickled or may_be_in_backlog:
+            return
+        with suppress(DecodeError):
+            content = self._codec.opener(task, body)()
+            self.on_skipped(Request(Kind.TASK, task.source, task.target, task.channel, content))
 
     def _handle(
         self, envelope: Envelope, cancellation: Cancellation | None, held: _Held, started: Started

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import queue
 import sys
 from collections import OrderedDict
 from dataclasses import replace
@@ -24,7 +25,7 @@ from roleml.library.trainers.local_training import LocalTrainer
 from roleml.library.updates.downloads import Downloads, read_downloads
 from roleml.library.updates.pipeline import STEPS, read_steps
 from roleml.shared.accounting.scopes import measuring
-from tests.actors import at
+from tests.actors import DEADLINE_S, at, wait_until
 
 NUMBERS = 200_000
 #: Sizes are counted in changes, which have one byte for each number.
@@ -167,6 +168,21 @@ def test_a_cancelled_call_costs_no_whole_model(server, client, monkeypatch, has_
     assert server.kept.behind == {A}
     server.advance()
     assert server.ask(A) == (2, 2)
+
+
+def test_a_client_keeps_a_whole_model_that_comes_after_its_cancellation(server, actors, monkeypatch):
+    late = actors.start("b", {"trainer": Trainer()})
+    receiver = mailbox_of(late).server
+    held_back = queue.SimpleQueue()
+    with monkeypatch.context() as patch:
+        patch.setattr(receiver._executor, "submit", lambda *job, **_: held_back.put(job))
+        with server.pool.calls("train2") as calls:
+            calls.ask({B: server.message()})
+            job = held_back.get(timeout=DEADLINE_S)
+        wait_until(lambda: not receiver._tasks._tasks)
+    receiver._executor.submit(*job)
+    server.advance()
+    assert server.ask(B) == (1, 1)
 
 
 @pytest.mark.parametrize(

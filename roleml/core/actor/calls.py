@@ -6,6 +6,7 @@ import logging
 import random
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -172,6 +173,7 @@ class Calls:
         mailbox.server.accept[Kind.SERVICE] = self._accept
         mailbox.server.accept[Kind.TASK] = self._accept_task
         mailbox.server.check_task = self._check_task
+        mailbox.server.on_skipped = self._keep_payload_version
 
     @property
     def ctx(self) -> Context:
@@ -411,6 +413,14 @@ class Calls:
 
         request = Request(Kind.TASK, task.source, task.target, task.channel, None)
         self._unless_left_to_next_process(check, request)
+
+    def _keep_payload_version(self, cancelled: Request) -> None:
+        """Keep the payload of a task that came too late, so that the next task needs only its changes."""
+        with suppress(RoleInteractionError, TypeError):  # it would have been refused
+            message = as_message(cancelled.content)
+            if isinstance(message.payloads.get(REFERENCE), PayloadVersion):
+                served, _ = self._find_for_caller(cancelled, "task")
+                self._with_kept_payload(served, _as_caller(cancelled.source), cancelled.channel, message)
 
     def _unless_left_to_next_process(self, admit: Callable[[Request], T], task: Request) -> T:
         """Return ``admit(task)``. Raises ``NotTakenError`` if the next process should run the task."""

@@ -192,7 +192,10 @@ class SentChanges(SentModels):
     def cancel_call(self, client: RoleInstanceID, task: object, message: Message) -> None:
         super().cancel_call(client, task, message)
         call = self._open.pop(client, None)
-        if call is not None and isinstance(task, Invocation) and not task.has_arrived:
+        if call is None or not isinstance(task, Invocation) or task.has_arrived:
+            return
+        is_kept_when_late = call.is_whole and self._is_real(client)
+        if not is_kept_when_late:
             self._reset_models(client, call.held, call.trained)
 
     def _forget_model(self, client: RoleInstanceID) -> None:
