@@ -76,6 +76,12 @@ def test_times_are_those_of_a_calculation_by_hand():
     )
 
 
+def test_tasks_with_a_limit_take_turns_and_do_not_block_their_caller():
+    assert [row["now"] for row in metrics("queues_tasks")] == pytest.approx(
+        [0, 100, 100, 200, 200, 300], abs=1
+    )
+
+
 def test_a_crash_follows_the_clock():
     rows = metrics("polls_the_store", devices={"store": {"running": [[0, 35], [65, None]]}})
     assert [row["now"] for row in rows] == pytest.approx(list(range(10, 101, 10)))

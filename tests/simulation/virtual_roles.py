@@ -46,6 +46,10 @@ class Store(rml.Role):
     def work(self, _, data=b""):
         return len(data)
 
+    @rml.Task(expand=True, concurrency=2)
+    def work_in_pairs(self, _):
+        time.sleep(100)
+
     @rml.Service(expand=True)
     def note(self, caller):
         self.callers.append(caller.actor_name)
@@ -97,6 +101,13 @@ class Script(rml.Role, rml.Runnable):
     def _transfers(self):
         for _ in range(3):
             self.call_task("store", "work", payloads={"data": bytes(1_000_000)}).result()
+            self._tell()
+
+    def _queues_tasks(self):
+        tasks = [self.call_task("store", "work-in-pairs") for _ in range(5)]
+        self._tell()
+        for task in tasks:
+            task.result()
             self._tell()
 
     def _polls_the_store(self):
