@@ -7,12 +7,13 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from roleml.core.role.base import Role
 from roleml.core.role.channels import ROUND_HINT
 from roleml.library.data.batching.batches import Batches
+from roleml.library.models.assumed_round import assumed_round
 
 #: the environment variables of a script with its `Client`, the run's seed, and the round, as JSON
 CLIENT, SEED, ROUND = "ROLEML_CLIENT", "ROLEML_SEED", "ROLEML_ROUND"
@@ -77,7 +78,7 @@ def current_round() -> int | None:
     """Return `client().round`, or None if it is unknown."""
     turn = _turn.get()
     if turn is not None:
-        return turn.round
+        return assumed_round.get() if turn.round is None else turn.round
     number: int | None = json.loads(os.environ.get(ROUND, "0"))
     return number
 
@@ -89,17 +90,6 @@ def as_client(role: Role, data: Any, round_number: int | None = None) -> Iterato
     if isinstance(data, Batches) and data.dataset.client is not None:
         owner = Client(data.dataset.client, len(data.dataset.data.clients))
     token = _turn.set(_Turn(owner, role.ctx.seed if role.ctx.seeded else 0, round_number))
-    try:
-        yield
-    finally:
-        _turn.reset(token)
-
-
-@contextmanager
-def first_round_if_unknown() -> Iterator[None]:
-    """Let `client().round` be 0 in a client's test, as in the server's, while it runs code for training."""
-    turn = _turn.get()
-    token = _turn.set(turn if turn is None or turn.round is not None else replace(turn, round=0))
     try:
         yield
     finally:

@@ -41,6 +41,7 @@ from roleml.library.frameworks.lightning.trainer import (
     skip,
 )
 from roleml.library.models.arrays import leaves
+from roleml.library.models.assumed_round import first_round_if_unknown
 from roleml.library.models.batch_size import samples_in
 from roleml.library.models.fields import NamedPair, RawBatch
 from roleml.library.models.observed import MetricSums, Observe, is_read_on_demand
@@ -63,7 +64,6 @@ from roleml.library.models.torch.wrapped import (
     build_or_copy_module,
     make_optimizer,
 )
-from roleml.library.trainers.current_client import first_round_if_unknown
 from roleml.shared.errors import option_error
 
 logger = logging.getLogger("roleml.models")
