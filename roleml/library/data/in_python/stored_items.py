@@ -157,9 +157,11 @@ def _write_within_limits(stream: Any, store: SpooledArray, *, stops_if_slow: boo
         return None
     most_items = max(length, factor * MOST_ITEMS)
     noun = "items" if length else "items at most (an endless stream needs 'local_steps' or 'in_steps')"
+    is_timed = stops_if_slow and not hasattr(stream, "__len__")
+    if is_timed:
+        noun = f"items at most (for a slow stream, this stops after {SLOW_AFTER_S:g} s)"
     progress = ScanProgress(length or most_items, noun)
     spans = {}
-    is_timed = stops_if_slow and not hasattr(stream, "__len__")
     for place, item in enumerate(_unless_slow(stream) if is_timed else stream):
         spans[place] = store.add(pickle_item(item))
         if place >= most_items or spans[place][1] > factor * MOST_BYTES:
