@@ -47,6 +47,7 @@ class CaveatKind(str, Enum):
     ENDED_WITHOUT_SITES = "ended-without-sites"
     CLIENTS_WITHOUT_SAMPLES = "clients-without-samples"
     LAYERS_OF_TWO_ROUNDS = "layers-of-two-rounds"
+    PERSONAL_MODELS_OF_OTHER_ROUND = "personal-models-of-other-round"
 
 
 class SiteAbsence(str, Enum):
@@ -175,6 +176,10 @@ _TEXTS = {
         "last one, and may be far worse than either round; repeat the run with RoleML 1.1.0 or later, which "
         "a hub needs too"
     ),
+    CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND: (
+        "the clients' personal models are those of round {reason}, so these scores do not describe them; "
+        "give the clients a test part to measure them"
+    ),
 }
 #: the text of `MAY_TEST_ON_TRAINED_ROWS` if it names sites
 _CHANGED_DATA = (
@@ -189,7 +194,7 @@ class Caveat:
 
     kind: CaveatKind
     names: tuple[str, ...] = ()
-    """The columns, classes or empty clients that it concerns, or the reason why its sites were absent."""
+    """The columns, classes, empty clients or round that it concerns, or why its sites were absent."""
     sites: tuple[str, ...] = ()
     """The sites or clients that it concerns. Empty if they are unknown, or must stay hidden."""
 

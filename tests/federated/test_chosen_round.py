@@ -30,6 +30,7 @@ CLIENTS = [
     }
     for x in X
 ]
+UNTESTED = [{"train": each["train"], "validation": each["validation"]} for each in CLIENTS]
 FEDPER = {"type": "fedbn", "options": {"local": ["head"]}}
 
 
@@ -109,8 +110,8 @@ def test_a_resumed_fedbn_returns_the_layers_of_one_round(options):
     assert run.result["clients.test_loss"] == whole.result["clients.test_loss"]
 
 
-def test_a_round_that_becomes_the_best_later_has_no_stored_layers(monkeypatch):
-    """That happens to the runner-up if clients are missing in most tests."""
+def promote_an_earlier_round(monkeypatch):
+    """Let round 2 become the best after round 3, like a runner-up if clients are missing in most tests."""
     record = Goal.record
     rounds = []
 
@@ -120,12 +121,26 @@ def test_a_round_that_becomes_the_best_later_has_no_stored_layers(monkeypatch):
         rounds.append(progress.best)
         progress.best = rounds[len(rounds) == ROUNDS]
 
-    clients = [{"train": each["train"], "validation": each["validation"]} for each in CLIENTS]
-    last = train("fedbn", ROUNDS, clients, test=0, metric_mode="max")
     monkeypatch.setattr(Goal, "record", promote_the_second_round)
-    run = train("fedbn", ROUNDS, clients, test=0)
+
+
+def test_a_round_that_becomes_the_best_later_has_no_stored_layers(monkeypatch):
+    last = train("fedbn", ROUNDS, UNTESTED, test=0, metric_mode="max")
+    promote_an_earlier_round(monkeypatch)
+    run = train("fedbn", ROUNDS, UNTESTED, test=0)
     assert run.result["round"] == last.result["round"] == ROUNDS - 1
     assert_equal_clients(run, last)
+
+
+def test_ditto_names_the_round_of_its_personal_models_if_another_becomes_the_best(monkeypatch):
+    first = train("ditto", ROUNDS, UNTESTED, test=0)
+    assert first.result["round"] == 0
+    assert CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND not in [each.kind for each in first.caveats]
+    promote_an_earlier_round(monkeypatch)
+    run = train("ditto", ROUNDS, UNTESTED, test=0)
+    assert run.result["round"] == 1
+    assert named_round(run, "personal models are those of round") == 1
+    assert_equal_clients(run, first)
 
 
 def test_a_caveat_marks_a_stored_run_that_has_joined_two_rounds():

@@ -72,11 +72,14 @@ def test_the_names_follow_the_list_and_the_weights_stay(empty):
     [
         arrays,
         tables,
+        lambda *empty: [table.to_dict("records") for table in tables(*empty)],
+        lambda *empty: [table if len(table) else [] for table in tables(*empty)],
+        lambda *empty: [(pd.DataFrame(x), y) if len(x) else [] for x, y in arrays(*empty)],
         datasets,
         lambda *empty: list(map(DataLoader, datasets(*empty))),
         lambda *empty: lambda number: arrays(*empty)[number],
     ],
-    ids=["arrays", "tables", "datasets", "loaders", "function"],
+    ids=["arrays", "tables", "rows", "tables and []", "pairs and []", "datasets", "loaders", "function"],
 )
 def test_each_form_of_data_names_its_empty_clients(make, empty):
     parts = read(make(*empty), clients=4).parts

@@ -133,6 +133,8 @@ def open_source(
             "without streaming=True, or pass datasets.Dataset.from_list(list(stream.take(10_000))), or train "
             "on a list with a stream for each client"
         )
+    passed = pieces
+    pieces = _without_empty_lists(pieces, options)
     first = pieces[0].content
     if isinstance(first, tuple) and is_frame(first[0]):
         if _may_be_two_parts(*first):
@@ -178,10 +180,10 @@ def open_source(
         samples.held_out_warning = warning_for_tuple(_SPLITS_BY_TUPLE_LENGTH[len(source)])
     if samples.held_out_warning:
         samples.warnings.append(samples.held_out_warning)
-    samples.empty_clients = find_empty_clients(source, pieces, samples.owners)
+    samples.empty_clients = find_empty_clients(source, passed, samples.owners)
     # the clients of a reader are sorted by name, as real sites are
     if isinstance(source, list | tuple) and not options.by and options.reader is None:
-        samples.clients = list(dict.fromkeys(each.client for each in pieces if each.client))
+        samples.clients = list(dict.fromkeys(each.client for each in passed if each.client))
     return samples
 
 
@@ -226,6 +228,20 @@ def _without_held_out_files(
     if len(kept) < len(pieces) and len(clients) == 1 and options.by not in ("file", "folder"):
         return [piece._replace(client=None) for piece in kept]
     return kept
+
+
+def _without_empty_lists(pieces: list[Piece], options: DataOptions) -> list[Piece]:
+    """Leave out the clients whose data are `[]`, if the others have tables or files. It has no kind."""
+    kept = [
+        each for each in pieces if not (each.client and isinstance(each.content, list) and not each.content)
+    ]
+    if not kept or len(kept) == len(pieces):
+        return pieces
+    first = kept[0].content
+    are_arrays = _reader_name(first, options) == "arrays" and not (
+        isinstance(first, tuple) and is_frame(first[0])
+    )
+    return pieces if are_arrays else kept
 
 
 def _has_splits(value: Any) -> bool:

@@ -28,7 +28,7 @@ TOTALS = (TOTAL_BYTES, TOTAL_SECONDS, TOTAL_SAMPLES)
 WORST_CLIENTS = "worst_clients"
 #: The actors of the clients that have not answered the test whose scores an entry has.
 UNTESTED = "untested"
-#: The kinds of the caveats that a coordinator has found about its result.
+#: The caveats that a coordinator has found about its result: their kinds, or results of `Caveat.to_plain`.
 CAVEATS = "caveats"
 #: The reason why a solver has ended before its limit of rounds.
 SOLVER_END = "solver_end"

@@ -200,7 +200,8 @@ class Digester:
         if self._exact and _OF_COORDINATORS.isdisjoint(entry.values):
             return  # most entries are the clients', of which a comparison needs only the curves
         if isinstance(entry.values.get(CAVEATS), list):
-            self._caveats = read_caveats([{"kind": kind} for kind in entry.values[CAVEATS]])
+            found = [{"kind": each} if isinstance(each, str) else each for each in entry.values[CAVEATS]]
+            self._caveats = read_caveats(found)
         elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
             self._caveats = ()
             self._has_converged = False

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
+import numpy as np
+
+from roleml.library.data.common.reader_tools import blocks
 from roleml.library.data.tables.table import Table
 from roleml.library.models.conversations import looks_like_messages
 
@@ -21,7 +24,8 @@ def list_warnings(table: Table, prompts: Sequence[str], answers: Sequence[str]) 
     """Return a warning for each of these columns that has lists. An answer may spell a list, as in JSON."""
     warnings = []
     for name in (*prompts, *answers):
-        lists = (cell for cell in table.values(name) if cell and cell[-1] in "|]" and _entries(cell))
+        cells = (cell for rows in blocks(np.arange(len(table.rows))) for cell in table.values(name, rows))
+        lists = (cell for cell in cells if cell and cell[-1] in "|]" and _entries(cell))
         first = next((cell for cell in lists if cell.endswith("|") or name in prompts), None)
         if first is not None:
             effect = "'|' after each entry" if first.endswith("|") else "their brackets and quotes"
