@@ -87,6 +87,13 @@ def test_each_form_of_data_names_its_empty_clients(make, empty):
     assert parts.names == [f"client{at + 1}" for at in range(4) if at not in empty]
 
 
+@pytest.mark.parametrize("make", [arrays, tables])
+def test_an_empty_list_among_named_clients_is_named(make):
+    north, south, *_ = make()
+    parts = read({"north": north, "east": [], "south": south}).parts
+    assert (parts.names, parts.empty) == (["north", "south"], ["east"])
+
+
 def test_a_file_with_only_a_header_is_named(capsys):
     Path("clinics").mkdir()
     for name, table in zip(("harbour", "lakeside", "market", "valley"), tables(1), strict=True):

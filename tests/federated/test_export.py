@@ -43,6 +43,7 @@ def patients(in_own_folder: None) -> None:
             "admitted": pd.Timestamp("2024") + pd.to_timedelta(random.integers(0, 700, 120), "D"),
             "smokes": random.random(120) < 0.3,
             "floor": 2,
+            "pain": np.resize(["None", "Severe", "severe", "NA", "Mild ", "Severe", "n/a"], 120),
             "marker": 500 + 4 * age + random.normal(size=120),
             "diagnosis": np.where(age > 60, "ill", "well"),
         }

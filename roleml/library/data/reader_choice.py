@@ -231,17 +231,13 @@ def _without_held_out_files(
 
 
 def _without_empty_lists(pieces: list[Piece], options: DataOptions) -> list[Piece]:
-    """Leave out the clients whose data are `[]`, if the others have tables or files. It has no kind."""
-    kept = [
-        each for each in pieces if not (each.client and isinstance(each.content, list) and not each.content)
-    ]
+    """Leave out the clients whose data are `[]`, which only the reader of arrays takes for no samples."""
+    kept = [each for each in pieces if not (each.client and _is_empty_list(each.content))]
     if not kept or len(kept) == len(pieces):
         return pieces
     first = kept[0].content
-    are_arrays = _reader_name(first, options) == "arrays" and not (
-        isinstance(first, tuple) and is_frame(first[0])
-    )
-    return pieces if are_arrays else kept
+    is_table_with_labels = isinstance(first, tuple) and is_frame(first[0])
+    return kept if is_table_with_labels or _reader_name(first, options) != "arrays" else pieces
 
 
 def _has_splits(value: Any) -> bool:
@@ -365,7 +361,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         inner = [Piece(content.collect(), client, part)]
     elif isinstance(content, Mapping) and {"data", "target", "DESCR"} <= content.keys():  # of scikit-learn
         inner = [Piece((content["data"], content["target"]), client, part)]
-    elif isinstance(content, Mapping) and content and all(map(_is_data_source, content.values())):
+    elif isinstance(content, Mapping) and _are_data_sources(content.values()):
         parts = {name: PART_NAMES[str(name).lower()] for name in content if str(name).lower() in PART_NAMES}
         inner = [Piece(content[name], client, part or split) for name, split in parts.items()]
         inner = inner or [Piece(each, client or name_of(name), part) for name, each in content.items()]
@@ -456,6 +452,16 @@ def _is_xy_pair(value: list[Any] | tuple[Any, ...]) -> bool:
     ):
         return False
     return isinstance(value, tuple) or (hasattr(value[0], "shape") and not is_frame(value[1]))
+
+
+def _is_empty_list(value: Any) -> bool:
+    return isinstance(value, list) and not value
+
+
+def _are_data_sources(values: Collection[Any]) -> bool:
+    """Return True if the values of a mapping are data of clients or parts, and not the columns of a table."""
+    filled = [each for each in values if not _is_empty_list(each)]
+    return bool(filled) and all(map(_is_data_source, filled))
 
 
 def _is_data_source(value: Any, *, among_clients: bool = False) -> bool:
