@@ -51,6 +51,8 @@ def parse_arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.recheck and arguments.folder is None:
         parser.error("--recheck needs --folder")
+    if not arguments.recheck and arguments.folder is not None and arguments.folder.exists():
+        parser.error(f"{arguments.folder} exists; name a new folder, or add --recheck")
     return arguments
 
 
