@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
+from collections import Counter, OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
 from roleml.messaging.cancellation import Cancellation
 from roleml.messaging.envelope import Address
-from roleml.shared.executors import Job, OrderedExecutor, Started
+from roleml.shared.executors import Job, OrderedExecutor, Started, waiting
 
 
 @dataclass(eq=False)
@@ -23,6 +25,10 @@ class _Turn:
     jobs: dict[Cancellation, Job] = field(default_factory=dict)
     #: the number of calls that have got the turn, and have not ended
     running: int = 0
+    #: the number of those that wait for their paused role
+    paused: int = 0
+    #: true if its role has admitted it already, and cannot pause before it has run
+    is_admitted: bool = False
 
 
 class ConcurrencyLimit:
@@ -40,6 +46,11 @@ class ConcurrencyLimit:
         self._by_name: dict[tuple[Address, str], _Turn] = {}
         #: the calls that have waited, and whose handlers are about to start. No later one may overtake them.
         self._starting: set[Cancellation] = set()
+        #: the calls whose jobs are running
+        self._running: dict[Cancellation, _Turn] = {}
+        #: the turns that run in the place of a paused one
+        self._borrowers: set[_Turn] = set()
+        self._turn_ended = threading.Condition(self._lock)
 
     def try_run(self, task: Cancellation, job: Job, started: Started) -> bool:
         """Run a job in this thread, unless it would have to wait. Return true if it has run."""
@@ -54,11 +65,12 @@ class ConcurrencyLimit:
         self._run(turn, task, job, started)
         return True
 
-    def enqueue(self, task: Cancellation, job: Job) -> None:
+    def enqueue(self, task: Cancellation, job: Job, *, is_admitted: bool = False) -> None:
         """Run a job in another thread, when its turn has come."""
         with self._lock:
             turn = self._turn_of_earlier_call(task) or self._new_turn(task)
             turn.jobs[task] = job
+            turn.is_admitted = is_admitted
             if turn.running:
                 self._start(turn)
             else:
@@ -66,21 +78,39 @@ class ConcurrencyLimit:
                 self._start_next()
         task.when_cancelled(partial(self._withdraw, turn, task))
 
+    @contextmanager
+    def lending_place(self, task: Cancellation) -> Iterator[None]:
+        """Let admitted tasks use the place of one that waits for its role, since the pause waits for them."""
+        with self._lock:
+            turn = self._running.get(task)
+            if turn is not None:
+                turn.paused += 1
+                self._start_next()
+        try:
+            yield
+        finally:
+            if turn is not None:
+                with waiting(), self._turn_ended:
+                    turn.paused -= 1
+                    self._turn_ended.wait_for(lambda: len(self._borrowers) <= self._count_lenders())
+
     def _run(self, turn: _Turn, task: Cancellation, job: Job, started: Started) -> None:
         def report_start() -> None:
             started()
             self._starting.discard(task)
 
+        with self._lock:
+            self._running[task] = turn
         try:
             job(report_start)
         finally:
             with self._lock:
                 self._starting.discard(task)
+                del self._running[task]
                 turn.running -= 1
                 if not turn.running:
-                    self._forget(turn)
-                    self._free += 1
-                    self._start_next()
+                    self._end(turn)
+                self._start_next()
 
     def _withdraw(self, turn: _Turn, task: Cancellation) -> None:
         with self._lock:
@@ -90,7 +120,7 @@ class ConcurrencyLimit:
             if not turn.jobs:
                 del self._waiting[turn]
                 self._forget(turn)
-        self._executor.submit((self, "cancelled"), job)
+        self._executor.submit((self, "cancelled", turn.is_admitted), job)
 
     # these need the lock
 
@@ -108,15 +138,33 @@ class ConcurrencyLimit:
         if self._by_name.get(turn.name) is turn:
             del self._by_name[turn.name]
 
+    def _end(self, turn: _Turn) -> None:
+        self._forget(turn)
+        if turn in self._borrowers:
+            self._borrowers.remove(turn)
+            self._turn_ended.notify_all()
+        else:
+            self._free += 1
+
+    def _count_lenders(self) -> int:
+        return sum(turn.paused == calls for turn, calls in Counter(self._running.values()).items())
+
     def _start_next(self) -> None:
         if self._free and self._waiting:
             self._free -= 1
             turn, _ = self._waiting.popitem(last=False)
             self._start(turn)
+        elif self._waiting and len(self._borrowers) < self._count_lenders():
+            borrower = next((turn for turn in self._waiting if turn.is_admitted), None)
+            if borrower is not None:
+                del self._waiting[borrower]
+                self._borrowers.add(borrower)
+                self._start(borrower)
 
     def _start(self, turn: _Turn) -> None:
         jobs, turn.jobs = turn.jobs, {}
         turn.running += len(jobs)
         self._starting.update(jobs)
+        lane = (self, turn.is_admitted)  # an admitted task must not queue behind one that waits for its role
         for task, job in jobs.items():
-            self._executor.submit(self, partial(self._run, turn, task, job), computes=True)
+            self._executor.submit(lane, partial(self._run, turn, task, job), computes=True)

@@ -105,7 +105,7 @@ class Server:
         # set by the actor before start
         self.accept: dict[Kind, Accept] = {}
         #: raises what `accept` would for a task, without needing its content
-        self.check_task: Callable[[Envelope], None] = lambda _: None
+        self.check_task: Callable[[Request], None] = lambda _: None
         #: gets a task that was cancelled before its start, since later ones may build on its payloads
         self.on_skipped: Callable[[Request], None] = lambda _: None
         self.describe: Describe = _describe_plainly
@@ -128,13 +128,17 @@ class Server:
         for channel, most in concurrency.items():
             self._limits[endpoint, channel] = ConcurrencyLimit(most, self._executor)
 
+    def limit_of(self, request: Request) -> ConcurrencyLimit | None:
+        """Return the limit of a task's channel, if there is one."""
+        return self._limits.get((request.target[1], request.channel)) if request.kind is Kind.TASK else None
+
     def run_in_turn(self, request: Request, job: Job, started: Started) -> None:
         """Call the job that serves a request of this actor itself: here, or later if it has to wait."""
-        limit, task = self._limits.get((request.target[1], request.channel)), request.cancellation
+        limit, task = self.limit_of(request), request.cancellation
         if limit is None or task is None:
             job(started)
         elif not limit.try_run(task, job, started):
-            limit.enqueue(task, job)
+            limit.enqueue(task, job, is_admitted=True)
 
     def run(self, request: Request, job: Job, started: Started) -> Any:
         """Run the job of an accepted request, and return its value."""
@@ -233,8 +237,9 @@ class Server:
         """Serve a task of a channel with a limit. One that would be refused does not wait for that."""
 
         def is_admitted() -> bool:
+            source, target, channel = envelope.source, envelope.target, envelope.channel
             try:
-                self.check_task(envelope)
+                self.check_task(Request(Kind.TASK, source, target, channel, None, cancellation=cancellation))
             except Exception as e:  # noqa: BLE001  # `serve` answers with it
                 held[:] = [e]
                 return False
@@ -318,7 +323,7 @@ class Server:
     def _skip_cancelled(self, task: Envelope, body: Body | Exception) -> None:
         """Pass a cancelled task to `on_skipped`, unless that would unpickle it or read a whole backlog."""
         may_be_in_backlog = self._silent or (task.target[1], task.channel) in self._limits
-        if isinstance(body, Exception) or body.pickled or may_be_in_backlog:
+        if isinstance(body, Exception) or body.pickled or task.seal or may_be_in_backlog:
             return
         with suppress(DecodeError):
             content = self._codec.opener(task, body)()

@@ -34,7 +34,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
 from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import RESTORED, Address, Envelope, Kind, remark_of, with_remark
+from roleml.messaging.envelope import RESTORED, Address, Kind, remark_of, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
@@ -404,15 +404,14 @@ class Calls:
     def _accept_task(self, request: Request) -> Job:
         return self._unless_left_to_next_process(self._accept, request)
 
-    def _check_task(self, task: Envelope) -> None:
+    def _check_task(self, task: Request) -> None:
         """Raise the error with which a task would be refused, apart from errors in its content."""
 
         def check(request: Request) -> None:
             served, _ = self._find_for_caller(request, "task")
-            self._admit(served.control).stop()
+            self._admit_request(served.control, request).stop()
 
-        request = Request(Kind.TASK, task.source, task.target, task.channel, None)
-        self._unless_left_to_next_process(check, request)
+        self._unless_left_to_next_process(check, task)
 
     def _keep_payload_version(self, cancelled: Request) -> None:
         """Keep the payload of a task that came too late, so that the next task needs only its changes."""
@@ -457,7 +456,7 @@ class Calls:
                 f"a forked process calls {name}.{channel}, and reaches only its own copy of that role. "
                 f"If the call changes the role or needs its latest state, {REMEDY}",
             )
-        ticket = self._admit(served.control)
+        ticket = self._admit_request(served.control, request)
         if message_logger.isEnabledFor(logging.DEBUG):
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
@@ -512,6 +511,16 @@ class Calls:
                 f"{did_you_mean(name, self._roles)}"
             )
         return served, find_handler(served.role, channel, kind)
+
+    def _admit_request(self, control: StatusControl, request: Request) -> ExecutionTicket:
+        """Work like `_admit`. A task that waits for a paused role does not block its channel's limit."""
+        limit, task = self._mailbox.server.limit_of(request), request.cancellation
+        if limit is None or task is None:
+            return self._admit(control)
+        with suppress(StatusError):
+            return control.acquire_execution(timeout=0)
+        with limit.lending_place(task):
+            return self._admit(control)
 
     def _admit(self, control: StatusControl) -> ExecutionTicket:
         try:

@@ -12,6 +12,7 @@ import pytest
 
 import roleml.essentials as rml
 from roleml.core.actor import handler_stats
+from roleml.core.status import Status
 from roleml.messaging import budget
 from tests.actors import DEADLINE_S, Actors, at, wait_until
 
@@ -155,6 +156,33 @@ def test_all_callers_share_the_limit_and_an_override_inherits_it(actors: Actors)
     wait_until(lambda: worker.begun)
     worker.permits.release(3)
     assert results(tasks) == [0, 1, 2]
+    assert worker.most_running == 1
+
+
+@pytest.mark.parametrize("completes", [True, False], ids=["paused", "given up"])
+def test_a_pause_runs_the_admitted_tasks_that_wait_behind_those_of_other_actors(
+    actors: Actors, completes: bool
+) -> None:
+    worker, local, remote = Worker(), rml.Role(), rml.Role()
+    control = actors.start("worker", {"worker": worker, "caller": local}).role_status_manager.ctrl("worker")
+    actors.start("remote", {"caller": remote})
+    tasks = send(remote, "single", [0, 1, 2])
+    remote.call(WORKER, "state")
+    wait_until(lambda: worker.begun)
+    tasks += send(local, "single", [3, 4])
+
+    def run_in_pause(_: Status) -> None:
+        worker.permits.release(3 if completes else 1)
+        wait_until(lambda: 3 in worker.begun)
+
+    control.add_callback(Status.PAUSING, run_in_pause)
+    assert control.try_pause(DEADLINE_S if completes else 0) == completes
+    assert worker.begun == ([0, 3, 4] if completes else [0, 3])
+    control.ready()
+    remote.call(WORKER, "state")
+    worker.permits.release(5)
+    assert results(tasks) == list(range(5))
+    assert worker.begun.index(1) < worker.begun.index(2)
     assert worker.most_running == 1
 
 
