@@ -115,6 +115,6 @@ class Tasks:
                 self._early[call] = None
                 if len(self._early) > MOST_EARLY:
                     self._early.popitem(last=False)
-            same = [each for each in self._tasks.values() if each.is_same_task(task)]
+            same = [each for each in self._tasks.values() if each.is_same_task(task)] if task.key else []
         for each in same if cancelled is None else (cancelled, *same):
             each.cancel()
