@@ -52,6 +52,19 @@ def test_a_tag_for_each_word_is_rejected(table, options):
         read(table, **options)
 
 
+@pytest.mark.parametrize("options", [COLUMNS, {"target": "ner_tags"}, {**COLUMNS, "clients": 2}])
+@pytest.mark.parametrize("tags", [NAMES, NUMBERS])
+def test_a_list_of_such_rows_is_not_read_as_a_client_for_each_sentence(tags, options):
+    with pytest.raises(ValueError, match=r"'ner_tags' has a tag for each word of 'tokens'.*'Tag each word'"):
+        read(frame(tags=tags).to_dict("records"), **options)
+
+
+@pytest.mark.parametrize(("clients", "rows", "text"), [(3, 20, "word"), (12, 60, "word"), (12, 20, "a text")])
+def test_clients_may_have_dicts_of_texts(clients, rows, text):
+    columns = {"tokens": [f"{text}{row}" for row in range(rows)], "ner_tags": ["yes", "no"] * (rows // 2)}
+    assert len(read([columns] * clients, **COLUMNS).clients) == clients
+
+
 @pytest.mark.parametrize("tags", [NAMES, NUMBERS])
 def test_it_is_rejected_in_each_format(tags):
     table = frame(tags=tags)

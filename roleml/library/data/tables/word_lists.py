@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
-from roleml.library.data.common.reader_tools import blocks
+from roleml.library.data.common.reader_tools import Piece, blocks
 from roleml.library.data.tables.table import Table
 from roleml.library.models.conversations import looks_like_messages
 
@@ -18,6 +18,14 @@ _WRITTEN_LIST = re.compile(rf"\[\s*(?:(?:{_QUOTED}|-?\d+\b),?\s*)+\]")
 _CHECKED_ROWS = 1000
 #: The share of rows that must have a tag for each word. A word may contain '|', and a row may be wrong.
 _LEAST_SHARE = 0.9
+#: So many dicts of lists, usually with at most so many single words, are sentences and not clients.
+_LEAST_SENTENCES = 10
+_USUAL_MOST_WORDS = 50
+_NAMES_OF_WORDS = ("tokens", "words")
+_RECIPE = (
+    "for token classification, such as named entities, pass your own dataset as in the section 'Tag each "
+    "word' of docs/train/fine-tuning.md"
+)
 
 
 def list_warnings(table: Table, prompts: Sequence[str], answers: Sequence[str]) -> list[str]:
@@ -44,10 +52,26 @@ def refuse_word_tags(table: Table, inputs: Sequence[str], target: Sequence[str])
             if _has_tag_for_each_word(table.values(words, slice(_CHECKED_ROWS)), tag_lists):
                 raise ValueError(
                     f"the column {tags!r} has a tag for each word of {words!r}, and a table can only give a "
-                    "text its labels as a whole; for token classification, such as named entities, pass your "
-                    "own dataset as in the section 'Tag each word' of docs/train/fine-tuning.md. To learn "
-                    "only which tags occur in a text, write 'task: multilabel'"
+                    f"text its labels as a whole; {_RECIPE}. To learn only which tags occur in a text, write "
+                    "'task: multilabel'"
                 )
+
+
+def refuse_sentences_as_clients(
+    table: Table, pieces: Sequence[Piece], text: Sequence[str], target: Sequence[str]
+) -> None:
+    """Raise ValueError for rows that have only lists of words and tags, and so look like clients' tables."""
+    if len(pieces) < _LEAST_SENTENCES or not all(isinstance(piece.content, Mapping) for piece in pieces):
+        return
+    if not target or np.median(table.sizes) > _USUAL_MOST_WORDS:
+        return
+    for name in text or [name for name in _NAMES_OF_WORDS if name in table.columns]:
+        cells = table.values(name, slice(_CHECKED_ROWS))
+        if all(cell is None or (isinstance(cell, str) and len(cell.split()) == 1) for cell in cells):
+            raise ValueError(
+                f"the column {target[0]!r} has a tag for each word of {name!r}, so each sentence would be a "
+                f"client; {_RECIPE}. If these are clients, pass a DataFrame for each"
+            )
 
 
 def _tag_lists(table: Table, name: str) -> list[list[str]]:
