@@ -20,12 +20,15 @@ from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.collections.nested import value_at
+from roleml.shared.named import UNSAVED
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 NOTE = "settings.json"
 #: the options that may be lists with a value for each round
 _SCHEDULED = ("lr", "epochs", "num_epochs")
+#: the options that may be data in the user's program, such as arrays
+_DATA_OPTIONS = ("data", "validation", "test")
 _COMMANDS = ("experiment", "commands")
 #: the number of changed files that an error lists
 _MOST_NAMED_FILES = 5
@@ -125,6 +128,11 @@ class Saved:
                 "no option has changed, but this version of RoleML understands the data or the model in "
                 f"another way, or your program has changed them ({listed})",
             )
+        if objects := _changed_objects(self.options or {}, now.options or {}):
+            named = " and ".join(map(repr, objects))
+            raise cannot_continue(
+                folder, f"its data have changed (what your program passes as {named}). Restore them to resume"
+            )
         raise CommandError(
             f"the checkpoints in {shown_path(folder)} were saved with other settings: {listed}. Restore "
             "these settings to resume, or choose another folder for checkpoints to begin a new run"
@@ -173,6 +181,16 @@ def _is_written_default(
     if value_at(element, "constructor") != "data" and value_at(element, "class") not in SHORT_NAMES:
         return False
     return all(value in (MISSING, None, defaults[names[-1]]) for value in values)
+
+
+def _changed_objects(before: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
+    """Return the options whose data are a Python object in both runs, but with another checksum."""
+    return [
+        name
+        for name in _DATA_OPTIONS
+        if all(str(options.get(name)).startswith(UNSAVED) for options in (before, now))
+        and before[name] != now[name]
+    ]
 
 
 def _changed_data_error(config: Any, folder: Path) -> CommandError:

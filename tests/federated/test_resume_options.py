@@ -74,3 +74,13 @@ def test_a_resume_names_the_folder_if_no_file_has_a_later_time() -> None:
     os.utime("clinics/south.csv", (1e9, 1e9))
     with pytest.raises(CommandError, match=r"its data have changed \(clinics\)"):
         train(2)
+
+
+@pytest.mark.parametrize("changed", ["data", "test"])
+def test_a_resume_names_the_option_with_other_arrays(changed: str) -> None:
+    inputs = np.random.default_rng(0).normal(size=(60, 2))
+    labels = np.arange(60) % 2
+    arrays = {"target": None, "clients": 2, "data": (inputs, labels), "test": (-inputs, labels)}
+    train(1, **arrays)
+    with pytest.raises(CommandError, match=rf"data have changed \(what your program passes as '{changed}'\)"):
+        train(2, **arrays | {changed: (inputs + 1, labels)})

@@ -172,7 +172,7 @@ def test_the_seed_decides_the_run_and_a_resumed_run_equals_a_whole_one() -> None
     whole = losses(train(rounds=4, seed=1))
     assert losses(train(rounds=2, seed=1, checkpoint="state")) == whole[:2] != losses(train(rounds=2))
     assert losses(train(rounds=4, seed=1, checkpoint="state", resume=True)) == whole[2:]
-    with pytest.raises(CommandError, match="source"):
+    with pytest.raises(CommandError, match="its data have changed"):
         train(data=(X + 1, Y), rounds=5, seed=1, checkpoint="state", resume=True)
 
 
