@@ -307,7 +307,7 @@ class Overview:
                 text += f"; {name} {format_setting(getattr(options, name))}"
         if solves == UNTIL_CONVERGED:
             text += "; the run ends when the weights have converged"
-        elif solves:
+        elif solves or (self.partial and self._method.test_at_clients):
             text += "; the last model is the result"
         elif self._method.metric:
             text += f"; {self._method.metric} chooses the model"

@@ -160,3 +160,22 @@ def test_the_name_of_an_inner_layer_leads_to_its_pattern():
         train(keeping("head"), model)
     run = train(keeping("*.head"), model, rounds=1)
     assert not torch.equal(*(run.for_client(name).model[0].head.bias for name in ("east", "west")))
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "options", "is_last"),
+    [("fedbn", {}, True), ("fedbn", {"test": 0}, False), ("ditto", {}, False)],
+)
+def test_the_lines_before_a_run_say_if_the_last_round_is_the_result(algorithm, options, is_last, capsys):
+    federated.train(network(), CLIENTS, algorithm=algorithm, rounds=1, **options)
+    printed = "".join(capsys.readouterr())
+    assert ("the last model is the result" in printed) == is_last
+    assert ("chooses the model" in printed) != is_last
+
+
+def test_another_client_is_not_suggested_for_one_without_samples():
+    first, _, third = CLIENTS.values()
+    empty = (first[0][:0], first[1][:0])
+    run = federated.train(network(), [first, empty, third], algorithm="ditto", rounds=1, quiet=True)
+    with pytest.raises(ValueError, match=r"only those of client1, client3$"):
+        run.for_client("client2")

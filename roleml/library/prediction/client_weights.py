@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -53,9 +54,10 @@ def read_client_weights(
         )
     actor = actors.get(client) or _numbered_actor(client, names, numbers)
     if actor not in actors.values():
+        is_numbered = re.fullmatch(r"client\d+", client)  # a similar name is another client, and no typo
+        hint = "" if is_numbered else did_you_mean(client, actors, list_all_up_to=0)
         raise ValueError(
-            f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}"
-            f"{did_you_mean(client, actors, list_all_up_to=0)}"
+            f"the run in {folder} has no model of the client {client!r}, only those of {some(actors)}{hint}"
         )
     with np.load(file) as arrays:
         return {key.partition("/")[2]: arrays[key] for key in arrays.files if key.startswith(f"{actor}/")}
