@@ -42,6 +42,10 @@ class Receipt(NamedTuple):
     #: the events since that inlet got its last one
     gap: Gap = Gap()
 
+    def extended_by(self, events: int) -> Receipt:
+        """Return the receipt for a role that has subscribed this many events later."""
+        return self._replace(gap=Gap(self.gap.number + events, self.gap.certainty))
+
     def to_text(self) -> str:
         return f"{self.stream} {self.earlier_inlet} {self.gap.number} {self.gap.certainty.value}"
 

@@ -271,6 +271,7 @@ class Events:
         elif remote:
             self._doubt_unless_stopped(inlet)
             inlet.incarnation = incarnation
+            self._share_first_receipt(name, inlet, sequence, receipt)
             while_away = self._missed_while_away(name, sequence, receipt)
             was_dropped = receipt.earlier_inlet == inlet.number
             had_outage = has_reconnected or was_dropped or inlet.position.is_in_doubt
@@ -313,6 +314,19 @@ class Events:
                 stream = (inlet.position.stream or 0) if inlet.registered else 0
                 follows = self.losses.needs_first_events(inlet)
                 self._mailbox.transport.follow(*inlet.origin, stream if follows else None)
+
+    def _share_first_receipt(self, name: str, inlet: Inlet, emitted: int, receipt: Receipt) -> None:
+        """Tell each role of a new process what it has missed. The source tells only the first that asks."""
+        if inlet.position.stream is None:
+            controls = list(self._statuses.ctrls.items())
+            unstarted = [role for role, control in controls if control.is_declared_only]
+            inlet.unread_receipts = dict.fromkeys(unstarted, (receipt, emitted))
+        elif name in inlet.unread_receipts:
+            first, emitted_then = inlet.unread_receipts.pop(name)
+            is_declared = any(each.tag for each in inlet.of(name))
+            if is_declared and first.stream == receipt.stream and emitted >= emitted_then:
+                gap = self._missed_while_away(name, emitted, first.extended_by(emitted - emitted_then))
+                self.losses.report(inlet, gap, role=name)
 
     def _missed_while_away(self, name: str, emitted: int, receipt: Receipt) -> Gap:
         """Return the events between an earlier process of this actor and the subscription of a role."""

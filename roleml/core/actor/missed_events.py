@@ -50,9 +50,10 @@ class MissedEvents:
         roles = (self._roles.get(each.subscriber) for each in inlet.all() if each.tag)
         return any(role.needs_first_events for role in roles if role is not None)
 
-    def report(self, inlet: Inlet, gap: Gap) -> None:
-        """Warn each role that has subscribed to a channel of a gap, unless that is empty, and count it."""
-        subscriptions = self.concerned(inlet) if gap else []
+    def report(self, inlet: Inlet, gap: Gap, role: str | None = None) -> None:
+        """Warn the subscribers of a channel, or only `role`, of a gap, unless that is empty, and count it."""
+        concerned = self.concerned(inlet) if gap else []
+        subscriptions = [each for each in concerned if role in (None, each.subscriber)]
         for name in dict.fromkeys(each.subscriber for each in subscriptions):
             # Nobody knows whether the missed events would have met a condition.
             wants_all = any(not each.conditions for each in subscriptions if each.subscriber == name)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from roleml.core.actor.conditions import Condition, check_conditions
-from roleml.core.actor.event_gaps import POSSIBLE_GAP, Certainty, Gap
+from roleml.core.actor.event_gaps import POSSIBLE_GAP, Certainty, Gap, Receipt
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import EventSubscriptionMode, Message
 from roleml.messaging.envelope import Address
@@ -228,6 +228,8 @@ class Inlet:
         self.incarnation: Incarnation | None = None
         #: true while a warning about the last events of a lost source is due
         self.is_unproven = False
+        #: by role that had not started at the source's first answer: that receipt, and its number of events
+        self.unread_receipts: dict[str, tuple[Receipt, int]] = {}
         self.position = Position()
         self._subscriptions: dict[tuple[str, str], Subscription] = {}
 

@@ -45,6 +45,10 @@ class Choosy(Listener):
         self.note(source, args, payloads)
 
 
+class Forgiving(Listener):
+    tolerates_missed_events = True
+
+
 class Doubler(rml.Role):
     @rml.Task(expand=True)
     def double(self, caller, number):
@@ -136,6 +140,22 @@ class StartingContract:
         expected = ["L/listener has missed 4 events of S/source.news"] if number else []
         assert [text.partition(";")[0] for text in warnings_in(caplog)] == expected
         assert sum(each["number"] for each in report.get("missed_events", ())) == number
+
+    @pytest.mark.parametrize("number", [0, 4])
+    def test_each_role_of_a_restarted_subscriber_is_told(self, actors, caplog, number):
+        def start_listeners():
+            roles = {"first": Forgiving(), "second": Listener(), "third": Listener()}
+            return actors.start("L", roles, relationships=FOLLOWS)
+
+        source = start_source(actors)
+        emit(source, 0)  # before their first start
+        start_listeners().stop()
+        emit(source, *range(number))
+        restarted = start_listeners()
+        restarted.add_role("new", Listener())
+        restarted.start_role("new")
+        expected = [f"L/{role} has missed 4 events of S/source.news" for role in ("second", "third")]
+        assert [text.partition(";")[0] for text in warnings_in(caplog)] == (expected if number else [])
 
     @pytest.mark.parametrize(("number", "words"), [(0, "may have missed events"), (3, "at least 3 events")])
     def test_after_a_crash_the_number_is_a_lower_bound(self, actors, caplog, number, words):
