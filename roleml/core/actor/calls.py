@@ -137,8 +137,8 @@ class _Served(NamedTuple):
     control: StatusControl
     #: None if everybody may call it
     callers: Callers | None
-    #: for each task channel without a limit
-    pile_ups: dict[str, PileUp]
+    #: for each task channel that was called, or None for one with a limit
+    pile_ups: dict[str, PileUp | None]
 
 
 class Calls:
@@ -182,9 +182,7 @@ class Calls:
     def add_role(self, name: str, role: Role, callers: Callers | None = None) -> None:
         """Serve a role: for everybody, or only for ``callers``, this actor and its managers."""
         address, limits = self.address(name), _concurrency_limits(type(role))
-        unlimited = [channel for channel in type(role).tasks if channel not in limits]
-        pile_ups = {channel: PileUp(self._ctx, f"{address}.{channel}") for channel in unlimited}
-        self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, pile_ups)
+        self._roles[name] = _Served(role, address, self._statuses.ctrl(name), callers, dict.fromkeys(limits))
         self._mailbox.server.limit_tasks(name, limits)
         self._mailbox.transport.bind(name, type(role).services, type(role).tasks)
 
@@ -461,8 +459,14 @@ class Calls:
             message_logger.debug(
                 "serving %s for %s: %s.%s with args %s", kind, source, target, channel, message.args
             )
-        pile_up = served.pile_ups.get(channel) if request.kind is Kind.TASK else None
+        pile_up = self._pile_up(served, channel) if request.kind is Kind.TASK else None
         return partial(self._run, request, ticket, handler, source, message, pile_up)
+
+    def _pile_up(self, served: _Served, channel: str) -> PileUp | None:
+        """Return the record of a channel's running tasks. An idle actor has none, to save memory."""
+        if channel in served.pile_ups:
+            return served.pile_ups[channel]
+        return served.pile_ups.setdefault(channel, PileUp(self._ctx, f"{served.address}.{channel}"))
 
     def _find_for_caller(self, request: Request, kind: str) -> tuple[_Served, MessageHandler]:
         """Return the role and the handler of a request, if its caller may use them now."""
