@@ -16,6 +16,7 @@ from tests.faults.histories.history import Call, Entry, History, actor_of
 from tests.faults.histories.schedule import ACTORS, BROKER, ENDING_FAULTS
 from tests.faults.histories.workload import EVENT_PAUSES_S, KINDS
 
+WARNED = "events are missed, with a warning"
 CHUNK_BYTES = 256 * 1024
 #: Overlapping handlers may reach their first lines in any order, but not so far apart.
 MOST_OVERTAKERS, MOST_LEAD_S = 4, 3.0
@@ -198,9 +199,16 @@ class _Subscription:
         is_disturbed = any(map(self._history.faults_of, (self._source, self._subscriber, BROKER)))
         if self._warnings and not is_disturbed:
             yield self._finding("an undisturbed subscriber is warned")
+        warned_events = 0
         for gap in self._gaps():
             later_events = self._emitted[places[gap[-1].id] :]
-            yield self._judge_gap(gap, [event for event in later_events if event.id in self._arrival_times])
+            finding = self._judge_gap(gap, [each for each in later_events if each.id in self._arrival_times])
+            warned_events += len(gap) if finding.rule == WARNED else 0
+            yield finding
+        counts = [re.search(r"has missed (\d+)", warning.text) for warning in self._warnings]
+        are_all_exact = None not in counts
+        if are_all_exact and sum(int(count[1]) for count in counts) < warned_events:
+            yield self._finding("the warnings count too few events", f"lacks {warned_events}")
 
     def _gaps(self) -> list[list[Entry]]:
         """Return each series of events of one process that have not arrived."""
@@ -213,7 +221,7 @@ class _Subscription:
         history, first = self._history, gap[0]
         details = f"lacks {len(gap)} from {first.id}"
         if any(warning.time > first.time for warning in self._warnings):
-            return self._finding("events are missed, with a warning", details, is_violation=False)
+            return self._finding(WARNED, details, is_violation=False)
         subscribers = history.processes_of(self._subscriber)
         has_met_source = any(
             history.start_time(process) < first.time
