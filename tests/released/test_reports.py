@@ -42,8 +42,10 @@ KNOWN_SCORES = {
     "2fab5f2": ("2fab5f2/runs/sites", "0.07055"),
     "bb80bcb1": ("bb80bcb/runs/lasso-complete", "0.9567"),
 }
-#: styles, scripts, and a line that 8cd27e4 does not have
-NOT_COMPARED = re.compile(r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>", re.DOTALL)
+#: styles, scripts, a line that 8cd27e4 does not have, and the version in the caveat on FedBN's two rounds
+NOT_COMPARED = re.compile(
+    r"<(style|script)\b.*?</\1>|took part</dt><dd>.*?</dd>|repeat the run with RoleML 1\.1\.0", re.DOTALL
+)
 #: the counts of secure sums that the reports of releases showed as scores
 COUNTS = re.compile(r"<li><b>\d+</b>train_samples</li>|coordinator clients\.\w+\.count was always \d+\.")
 
