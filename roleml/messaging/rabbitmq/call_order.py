@@ -63,6 +63,13 @@ class SentTasks:
                 if not sent.unfinished:
                     del self.by_roles[roles]
 
+    def record_upload(self, roles: Roles, task_id: str) -> None:
+        """Put a task behind those that other threads have published during its upload."""
+        with self._lock:
+            sent = self.by_roles.get(roles)
+            if sent is not None and task_id in sent.unfinished:
+                sent.unfinished[task_id] = sent.unfinished.pop(task_id)
+
     def name_last_task(self, roles: Roles, request: Outgoing) -> None:
         """Let a service request follow the last task, apart from those that other threads still upload."""
         with self._lock:

@@ -424,6 +424,9 @@ class Outbound:
             message.headers |= reference.headers()
             message.upload = upload
         self._publish(*messages)
+        for envelope in (message.envelope for message in messages):
+            if envelope is not None and envelope.kind is Kind.TASK:
+                self._sent_tasks.record_upload((envelope.source, envelope.target), envelope.id)
         self._uploads.keep(reference.transfer, body)
 
 

@@ -55,6 +55,20 @@ def test_each_request_names_the_last_task_without_a_result(finished: str, follow
         assert alice.sent[-1].headers.get("follows") == followed
 
 
+def test_a_request_follows_a_large_task_that_another_threads_task_has_passed() -> None:
+    alice, small = Place("alice"), Codec().encode(None)
+
+    def send_small_task() -> None:
+        alice.meanwhile = list
+        alice.outbound.send([TASK._replace(id="small")], small)
+
+    alice.meanwhile = send_small_task
+    alice.outbound.send([TASK._replace(id="large")], Codec().encode(bytes(1_000_000)))
+    alice.outbound.send([SERVICE], small)
+    assert [each.envelope.id for each in alice.sent if each.envelope] == ["small", "large", SERVICE.id]
+    assert alice.sent[-1].headers["follows"] == "large"
+
+
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_request_waits_for_the_tasks_in_a_backlog(bob: Place, is_cancelled: bool) -> None:
     bob.inbound.tasks.expect("tasks", 3 + is_cancelled, is_open=True)
