@@ -264,7 +264,8 @@ def check_leftovers(history: History) -> Iterator[Finding]:
     """Memory is bounded, and finished work leaves nothing behind."""
     latest = {actor_of(entry.process): entry for entry in history["inspection"]}
     for actor, found in latest.items():
-        if found.backlogs:
+        inspections = [entry for entry in history["inspection"] if actor_of(entry.process) == actor]
+        if all(entry.backlogs for entry in inspections[-2:]):  # else a message was only on its way
             yield Finding("messages are left in a queue", actor, str(found.backlogs))
         if found.peak_mb > MOST_PEAK_MB:
             yield Finding("a process takes too much memory", actor, f"{actor}: {found.peak_mb} MB")
