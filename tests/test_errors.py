@@ -135,6 +135,7 @@ NOT_SEEN = {
     "NoSampleError": "`roleml submit` asks the sites for the schema",
     "NotTakenError": "a stopping actor leaves a task to its next process",
     "UnreadStreamsError": "`read` defers the streams until its result is used",
+    "SlowStreamError": "`read` then reads the streams in steps",
     "Refused": "a type of the codec refuses a value; the codec adds the place",
     "RejectedError": "a message from outside that is rejected, logged and counted",
     "RemoteTraceback": "the cause of another error, from another actor",

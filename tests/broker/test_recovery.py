@@ -27,6 +27,7 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq import consumer, presence, topology
 from roleml.messaging.rabbitmq.headers import headers_of
 from roleml.messaging.rabbitmq.redeliveries import MAX_CRASHES
+from roleml.messaging.transport import Presence
 from tests.actors import DEADLINE_S, Gate, in_thread, wait_until
 from tests.broker.broker import Broker
 from tests.broker.client import open_connection
@@ -531,6 +532,7 @@ def test_a_service_request_that_was_lost_with_the_broker_fails(
     channel.queue_bind(queue_name, topology.CALL, topology.request_key("b", "me", Kind.SERVICE, "x"))
     channel.queue_declare("q.b.ears", exclusive=True)
     channel.queue_bind("q.b.ears", topology.CALL, topology.process_key("b"))
+    caller.transport.watch("b")
     caller.send("b/me.x", kind=Kind.SERVICE, id="lost")
     vhost = breakable_url.rpartition("/")[2]
     wait_until(lambda: messages_in(breakable_node, vhost, queue_name) == 1, DEADLINE_S)
@@ -542,6 +544,7 @@ def test_a_service_request_that_was_lost_with_the_broker_fails(
     callee = Peer("b", breakable_url)
     request.addfinalizer(callee.transport.stop)
     callee.transport.bind("me", ["x"], [])
+    callee.transport.announce(Presence.READY)  # as an actor does; the caller may have reconnected before
 
     envelope, content = caller.inbox.next()
     assert (envelope.kind, envelope.id, envelope.answer) == (Kind.RESULT, "lost", Answer.FAILURE)
