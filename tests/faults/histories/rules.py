@@ -202,8 +202,11 @@ class _Subscription:
         warned_events = 0
         for gap in self._gaps():
             later_events = self._emitted[places[gap[-1].id] :]
-            finding = self._judge_gap(gap, [each for each in later_events if each.id in self._arrival_times])
-            warned_events += len(gap) if finding.rule == WARNED else 0
+            later_arrivals = [each for each in later_events if each.id in self._arrival_times]
+            finding = self._judge_gap(gap, later_arrivals)
+            is_countable = any(each.process == gap[0].process for each in later_arrivals)
+            if finding.rule == WARNED and is_countable:
+                warned_events += len(gap)
             yield finding
         counts = [re.search(r"has missed (\d+)", warning.text) for warning in self._warnings]
         are_all_exact = None not in counts
