@@ -25,7 +25,7 @@ from roleml.library.frameworks.table import ModelChoice, framework_of
 from roleml.library.models.device_facts import device_of_module
 from roleml.library.models.elements import build_model
 from roleml.library.models.files import load_params, model_file, read_params, set_saved_params
-from roleml.library.models.frozen import first_frozen_values
+from roleml.library.models.frozen import first_frozen_values, frozen_weights_of
 from roleml.library.prediction.fingerprint import fingerprint, matches
 from roleml.library.prediction.predictor import Predictor
 from roleml.library.trees.forest import Forest
@@ -188,7 +188,9 @@ def predictor_of(
     frozen = first_frozen_values(found).keys()
     saved_weights = read_params(model_file(folder))
     set_saved_params(found, saved_weights, str(model_file(folder)), complete=True)
-    if has_other_frozen and _needs_frozen_checksum(description, frozen, saved_weights.keys()):
+    knows_frozen = frozen_weights_of(found) is not None
+    needs_checksum = not knows_frozen or _needs_frozen_checksum(description, frozen, saved_weights.keys())
+    if has_other_frozen and needs_checksum:
         raise ValueError("the model's frozen weights, which a run does not save, are not those of the run")
     outputs, whole = description.get("fingerprint"), _takes_whole_numbers(description)
     if outputs is not None and not matches(outputs, found, preparation, whole=whole):
