@@ -35,7 +35,7 @@ CLIENTS = "clients"
 GROUPS = "group_trainers"
 #: Up to this number, all clients are created at the start. The report of the run then lists all of them.
 FEW_CLIENTS = 200
-#: In an asynchronous run, each client may have a task of its own here. These are no pile-up.
+#: In an asynchronous run, each client may have a task of its own here. That is not a pile-up.
 _ANY_NUMBER = sys.maxsize
 
 

@@ -18,7 +18,7 @@ _WRITTEN_LIST = re.compile(rf"\[\s*(?:(?:{_QUOTED}|-?\d+\b),?\s*)+\]")
 _CHECKED_ROWS = 1000
 #: The share of rows that must have a tag for each word. A word may contain '|', and a row may be wrong.
 _LEAST_SHARE = 0.9
-#: So many dicts of lists, usually with at most so many single words, are sentences and not clients.
+#: Dicts of lists count as sentences, not clients, from this number of dicts and up to this median length.
 _LEAST_SENTENCES = 10
 _USUAL_MOST_WORDS = 50
 _NAMES_OF_WORDS = ("tokens", "words")
