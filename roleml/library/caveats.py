@@ -62,6 +62,11 @@ class SiteAbsence(str, Enum):
     KEY_NOT_ACCEPTED = "key not accepted by all other sites"
     FAILED = "failed"
     REMOVED = "removed from the hub"
+    #: only in open runs
+    UNDECIDED = "no answer yet"
+    BUSY = "busy with other runs"
+    TOO_OLD = "RoleML older than 1.1.0"
+    TIME_IS_UP = "ended by the site's 'max_seconds'"
 
 
 #: the kinds that say why a hub has hidden scores, and the scores that are NaN then
