@@ -22,6 +22,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.archive import Archive
 from roleml.hub.at_hub.audience import SiteAudience, UserAudience
+from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
 from roleml.hub.at_hub.schedule import Schedule, Ticket
@@ -32,7 +33,6 @@ from roleml.hub.common.messages import (
     BUSY_S,
     CHUNK_BYTES,
     HUB,
-    IDLE_S,
     LARGEST_PIECE_BYTES,
     LONGEST_NOTE,
     OPEN,
@@ -109,6 +109,7 @@ class Hub(Role, Runnable):
         self._ended = threading.Event()
         self._due = threading.Event()
         self._sites = SiteAudience()
+        self._idle_sites = IdleSites(self._schedule.members)
         self._users = UserAudience()
         #: the keys at the last search for sites that need a notice
         self._announced_keys: dict[str, str] = {}
@@ -237,7 +238,9 @@ class Hub(Role, Runnable):
             if has_news or keys is not self._announced_keys:
                 self._announced_keys = keys
                 names += self._sites.take_outdated(schedule.orders, keys)
+            names += self._idle_sites.unanswered(now)
             names = [name for name in names if schedule.members[name].online]
+            self._idle_sites.record_notices(names, now)
             sessions = self._users.take_outdated(view_of, now)
         for name in (*sessions, *names):
             send_notice(self, name)
@@ -295,9 +298,9 @@ class Hub(Role, Runnable):
             if settings is not self._applied:
                 self._applied = None
             before = self._schedule.members.get(name)
-            was_online = before is not None and before.online
             if name != HUB:
-                interval_s = IDLE_S if was_online else 0.0  # a site that returns checks in at once
+                # a site that returns checks in at once
+                interval_s = before.interval_s if before is not None and before.online else 0.0
                 if now > self._heard + interval_s + QUIET_S:
                     self._schedule.excuse_devices(self._heard + QUIET_S, now)
                 self._heard = now
@@ -307,6 +310,7 @@ class Hub(Role, Runnable):
                 self._unused_passwords.discard(name)
             self._schedule.check_in(name, state, now)
             orders = replace(self._schedule.orders(name), keys=keys)
+            orders = replace(orders, interval_s=self._idle_sites.grant_interval(name, orders))
             answer = self._sites.answer(name, state, orders, self._schedule.key_fingerprint)
         self._due.set()
         return asdict(answer)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from roleml.hub.common.messages import BUSY_S, HUB, IDLE_S, Activity, CheckIn, Orders
+from roleml.hub.common.messages import BUSY_S, HUB, IDLE_S, LONGEST_IDLE_S, Activity, CheckIn, Orders
 
 #: All sites of a run together report progress at most this often in a second.
 MOST_REPORTS_PER_S = 50
@@ -22,7 +22,7 @@ def check_in_interval_s(name: str, orders: Orders, told: CheckIn, state: CheckIn
     if not orders.revision and (orders.runs or state.parts):  # a hub of an earlier release expects this
         return BUSY_S
     if not any(_has_progressed(told.parts[token], each, passed_s) for token, each in state.parts.items()):
-        return IDLE_S
+        return min(orders.interval_s, LONGEST_IDLE_S)
     if name == HUB:
         return 0.0
     sites = max((len(run.hosts) for run in orders.runs), default=0)
