@@ -39,6 +39,10 @@ class Use:
     rows_per_round: str = ""
     #: true if `rounds` is only a limit, since the run ends when its weights have converged
     ends_when_converged: bool = False
+    #: true if any site that the hub invites may join the run, also after its start
+    is_open: bool = False
+    #: in an open run, the fewest sites in a sum of which this site is part; 1 without secure aggregation
+    smallest_sum: int = 1
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -49,6 +53,8 @@ class Use:
             and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
             and promised <= {*other.protection}
             and other.signed <= self.signed
+            and other.is_open <= self.is_open
+            and other.smallest_sum >= self.smallest_sum
         )
 
     def lines(self) -> list[tuple[str, str]]:
@@ -57,7 +63,13 @@ class Use:
         if self.signed:
             code = "its own, signed, with all rights of the site"
         other_sites = "the hub has not named them"
-        if self.other_sites is not None:
+        smallest_sum = ""
+        if self.is_open:
+            other_sites = "the run is open: any invited site may join, also later. The hub draws each cohort"
+            smallest_sum = f"{self.smallest_sum} sites"
+            if self.smallest_sum == 1:
+                smallest_sum = "none, so the hub sees each answer of this site"
+        elif self.other_sites is not None:
             other_sites = f"{', '.join(self.other_sites) or 'none'} {HUBS_WORD}"
         rounds = f"{self.rounds} {HUBS_WORD}" if self.rounds else ""
         if rounds and self.ends_when_converged:
@@ -78,5 +90,6 @@ class Use:
             ("reader", self.reader),
             ("columns", columns),
             ("protection", protection or "none"),
+            ("smallest sum", smallest_sum),
             ("epsilon", epsilon),
         ]

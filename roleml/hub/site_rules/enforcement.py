@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import replace
 from itertools import islice, permutations
 from pathlib import Path
 from typing import Any
@@ -202,6 +203,9 @@ def _required_step_objections(settings: DeviceSettings, run: Proposal) -> Iterat
         sites = max(sums.sites, threshold)
         if run.sites is not None and run.sites < sites:
             yield f"needs {sites} sites, and the run has {run.sites}; write 'at_least: {sites}' in 'fleet'"
+        cohort = run.stated_options.get("per_round")
+        if run.is_open and isinstance(cohort, int) and cohort < sites:
+            yield f"needs {sites} sites in each sum, and a round has {cohort}; write 'per_round: {sites}'"
         if run.group is not None and run.group < sites:
             yield f"needs {sites} sites, and its group has {run.group}; use fewer 'aggregators'"
     if settings.requires.noise is not None:
@@ -342,24 +346,31 @@ def floors_for(settings: DeviceSettings, run: Proposal) -> Floors:
     steps = []
     if run.noise and run.noise.step is not None and (has_strong_noise or required.noise):
         steps.append({"noise": dict(run.noise.step)})
-    sites = 0
-    threshold = 2
-    if required.secure_sum:
-        steps.append({"secure-sum": dict(run.secure_sum or {})})
-        sites = required.secure_sum.sites
-        threshold = _required_threshold(required.secure_sum)
-    return Floors(
+    sums = floors_of_sums(settings, run)
+    return replace(
+        sums,
         active=True,
         min_count=settings.least_rows,
         least_rows=1 if has_strong_noise else settings.least_rows,
         blur=1 if _has_noisy_study(run) else settings.least_rows,  # its noise counts on exact bins
         columns=[{"path": path, **vars(rule)} for path, rule in column_rules(settings)],
-        steps=steps,
-        sites=sites,
-        threshold=threshold,
+        steps=[*steps, *sums.steps],
         withholds_identifiers=settings.withholds_identifiers,
         allowed_identifiers=settings.allow_identifiers,
     )
+
+
+def floors_of_sums(settings: DeviceSettings, run: Proposal) -> Floors:
+    """Return the limits for secure sums: those of the rule `requires`, and an open run's smallest sum."""
+    required = (settings.requires or Requirements()).secure_sum
+    steps = [{"secure-sum": dict(run.secure_sum or {})}]
+    if run.is_open and run.secure_sum is not None:  # the owner has read that number
+        return Floors(
+            steps=steps, sites=required.sites if required else 0, threshold=run.smallest_sum(settings)
+        )
+    if required:
+        return Floors(steps=steps, sites=required.sites, threshold=_required_threshold(required))
+    return Floors()
 
 
 def describe_rules(settings: DeviceSettings) -> Iterator[str]:

@@ -70,6 +70,8 @@ class Proposal:
     stated_options: Mapping[str, Any] = field(default_factory=dict)
     #: True if the submitter has written the roles, so that advice cannot name options of that section
     is_handwritten: bool = False
+    #: True if sites may come and go, so that `sites` stays None
+    is_open: bool = False
 
     @property
     def with_data(self) -> list[Any]:
@@ -85,6 +87,15 @@ class Proposal:
         """The options of the step `secure-sum`, if the run has it."""
         steps = _update_steps([*self.own, *self.at_hub])
         return next((options for name, options, _ in steps if name == "secure-sum"), None)
+
+    def smallest_sum(self, settings: DeviceSettings) -> int:
+        """Return the threshold of the run's secure sums, or the site's if that is higher. 1 without sums."""
+        if self.secure_sum is None:
+            return 1
+        asked = self.secure_sum.get("threshold")
+        required = settings.requires.secure_sum if settings.requires else None
+        own = (required.threshold or required.sites) if required else 2
+        return max(2, own, asked if isinstance(asked, int) else 2)
 
     def use(self, settings: DeviceSettings) -> Use:
         """Summarise the roles, data, columns and protection of the run, for the owner of the site."""
@@ -115,6 +126,8 @@ class Proposal:
                 == UNTIL_CONVERGED
                 for role in self.own
             ),
+            is_open=self.is_open,
+            smallest_sum=self.smallest_sum(settings) if self.is_open else 1,
         )
 
     def _describe_rows_per_round(self) -> str:

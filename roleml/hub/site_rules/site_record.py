@@ -272,7 +272,7 @@ class SiteRecord(Record):
         if (asks or judged.code_digest) and not (is_known and known.state == "approved"):
             self._ask_owner(known, submission, judged)
             return None
-        if run.hosts:
+        if run.hosts and not run.rests:
             self._add_event_with_files("began", known, submission, judged, _start_id(run))
         elif known.state not in ("approved", "accepted"):
             self._add_event_with_files("accepted", known, submission, judged)

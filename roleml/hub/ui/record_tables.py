@@ -67,6 +67,14 @@ def _compare_sites(run: SiteRun, all_runs: Sequence[SiteRun]) -> str:
     Runs that have begun or still may begin count. The warning names the one whose sites differ least.
     """
     use = run.use
+    for other in reversed(all_runs):
+        if use is None or other.use is None or other.id == run.id or not (other.began or other.is_open):
+            continue
+        if (use.is_open or other.use.is_open) and _share_data(run, other):
+            return (
+                f"run {other.id} on the same data may have other sites, since those of an open run change. "
+                "The difference of two results can reveal a site"
+            )
     if use is None or use.other_sites is None:
         return ""
     sites = set(use.other_sites)
@@ -135,7 +143,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
         is_in_focus = run.is_open or (run is runs[-1] and not one_waits)
         if not (in_full or is_in_focus):
             details = [(label, text) for label, text in details if label in _OUTCOME]
-        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
+        lines += [row, *(printable(f"    {label:<11} {text}") for label, text in details)]
     return lines
 
 
