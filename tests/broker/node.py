@@ -26,6 +26,7 @@ from tests.broker.ports import ports_of_this_process
 START_DEADLINE_S = 90.0
 STOP_DEADLINE_S = 20.0
 COOKIE = "roleml-tests"
+QUICK_START = Path(__file__).with_name("quick_start.erl")
 
 INSTALL_HINT = (
     "no RabbitMQ for the tests: run `sudo brokers/install-debian.sh` (apt-get install rabbitmq-server), "
@@ -270,13 +271,14 @@ class Node(Administration):
                 raise NodeError(f"the server in {self.server.root} is run with chroot, which needs root")
             self.folder = Path(tempfile.mkdtemp(prefix="roleml-broker-", dir=self.server.scratch))
             (self.folder / "console.erl").write_text(SOURCE.read_text())
+            shutil.copy(QUICK_START, self.folder)
             if self.data_bytes is not None:
                 self._mount(self.folder / "data", self.data_bytes)
         self._files().write()
         (self.folder / "console").unlink(missing_ok=True)
         if self._starts_epmd and self._epmd is None:
             # Otherwise, Erlang starts a daemon that outlives the node.
-            self._epmd = self._spawn(self._files().epmd_command())
+            self._epmd = self._spawn(self._files().epmd_command(), self._environment())
 
     def _mount(self, folder: Path, size_bytes: int) -> None:
         folder.mkdir()
@@ -286,14 +288,19 @@ class Node(Administration):
             raise NoDiskError(f"no disk for {self.name}: {done.stderr.strip()}")
 
     def _launch(self) -> None:
-        self._process = self._spawn(self.server.command("rabbitmq-server"))
+        assert self.folder is not None
+        environment = self._environment()
+        # Only the flags of this variable come before the one that starts RabbitMQ.
+        quick_start = self.server.inside(self.folder) / QUICK_START.name
+        environment["ERL_AFLAGS"] += rf" -eval file:eval(\"{quick_start}\")"
+        self._process = self._spawn(self.server.command("rabbitmq-server"), environment)
 
-    def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:
+    def _spawn(self, command: list[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
         assert self.folder is not None
         with (self.folder / "output").open("ab") as output:
             try:
                 return subprocess.Popen(
-                    command, env=self._environment(), cwd="/", stdin=subprocess.DEVNULL, stdout=output,
+                    command, env=environment, cwd="/", stdin=subprocess.DEVNULL, stdout=output,
                     stderr=subprocess.STDOUT, start_new_session=True,
                 )  # fmt: skip
             except OSError as e:
