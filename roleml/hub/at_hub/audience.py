@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, replace
 
 from roleml.hub.common.messages import FOLLOW_S, CheckIn, Orders, RunChanges, RunView
@@ -45,10 +45,16 @@ class SiteAudience:
             return replace(current, keys=None)
         return current
 
-    def take_outdated(self, orders_of: Callable[[str], Orders], keys: Mapping[str, str]) -> list[str]:
-        """Return the sites whose orders or keys have changed, each only once until it checks in."""
+    def take_outdated(
+        self, orders_of: Callable[[str], Orders], keys: Mapping[str, str], among: Set[str] | None = None
+    ) -> list[str]:
+        """Return the sites whose orders or keys have changed, each only once until it checks in.
+
+        With `among`, no other site is looked at.
+        """
         outdated = []
-        for name in self._sent.keys() - self._notified:
+        names = self._sent.keys() if among is None else self._sent.keys() & among
+        for name in names - self._notified:
             sent = self._sent[name]
             runs = orders_of(name).runs
             has_runs = len(runs) == len(sent.runs) and all(map(is_same_assignment, runs, sent.runs))

@@ -236,8 +236,11 @@ class Hub(Role, Runnable):
             keys, _ = self._keys.offer(settings)
             names = [name for name in schedule.witnesses if self._sites.take_if_unnotified(name)]
             if has_news or keys is not self._announced_keys:
+                among = schedule.take_changed_orders()
+                if keys is not self._announced_keys:
+                    among = None
                 self._announced_keys = keys
-                names += self._sites.take_outdated(schedule.orders, keys)
+                names += self._sites.take_outdated(schedule.orders, keys, among)
             names += self._idle_sites.unanswered(now)
             names = [name for name in names if schedule.members[name].online]
             self._idle_sites.record_notices(names, now)
@@ -372,7 +375,9 @@ class Hub(Role, Runnable):
         settings = self._settings()
         is_admitted = name == HUB or settings.is_device(name) or settings.is_user(name)
         with self._lock:
-            own_runs = [run.number for run in self._schedule.open if name in run.hosts.values()]
+            own_runs = [
+                run.number for run in self._schedule.open if name in self._schedule.hosts(run).values()
+            ]
             views = device_views(self._schedule, own_runs, time.time())
         devices = [asdict(view) for view in views if view.name == name]
         return {"version": version_with_commit(), "is_admitted": is_admitted, "devices": devices}

@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping
 from roleml.hub.at_hub.consent import describe_missing_consent
 from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
 from roleml.hub.common.checksums import changed_data_warning
-from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, RunView
+from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, FleetCounts, RunView
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats
 from roleml.monitoring.problems import Running
-from roleml.shared.units import ago
+from roleml.shared.units import ago, counted
 
 #: A handler seems to hang if it has neither computed nor waited for a call for this long.
 HANGING_S = 60.0
@@ -49,7 +49,8 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
     unexplained = {name: reason for name, reason in ticket.began_without.items() if name not in explained}
     warnings += map(str, _absence_caveats(CaveatKind.BEGAN_WITHOUT_SITES, unexplained))
     caveats = _absence_caveats(CaveatKind.BEGAN_WITHOUT_SITES, ticket.began_without)
-    if ticket.state not in OPEN:
+    counts = schedule.counts(ticket)
+    if ticket.state not in OPEN and counts is None:
         failed = dict.fromkeys(ticket.failures, SiteAbsence.FAILED.value)
         caveats += _absence_caveats(CaveatKind.ENDED_WITHOUT_SITES, ticket.ended_without | failed)
     return RunView(
@@ -57,7 +58,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         ticket.owner,
         ticket.name,
         ticket.state,
-        ticket.reason,
+        ticket.reason or _describe_pause(ticket, counts),
         position=server.position,
         batches=server.batches if ticket.state == "running" else "",
         metrics=server.metrics,
@@ -75,7 +76,15 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         notes=ticket.notes,
         caveats=[caveat.to_plain() for caveat in caveats],
         queue_filter=server.queue_filter if ticket.state == "running" else "",
+        fleet=counts,
     )
+
+
+def _describe_pause(ticket: Ticket, counts: FleetCounts | None) -> str:
+    """Return why a running run with `fleet.open` makes no rounds, or an empty text."""
+    if ticket.state != "running" or counts is None or counts.available >= ticket.needed:
+        return ""
+    return f"it pauses, since it needs {counted(ticket.needed, 'site')}, and has {counts.available}"
 
 
 def hub_pause(schedule: Schedule) -> str:
@@ -94,7 +103,7 @@ def device_views(
 ) -> list[DeviceView]:
     """Describe the sites for a user. Only the runs with the numbers in `visible` are named."""
     views = []
-    running = {each.number: set(each.hosts.values()) for each in schedule.open if each.hosts}
+    running = {each.number: set(schedule.hosts(each).values()) for each in schedule.open if each.hosts}
     for name in sort_naturally([name for name in schedule.members if name != HUB]):
         member = schedule.members[name]
         runs = [number for number, devices in running.items() if name in devices]
@@ -141,7 +150,7 @@ def _awaited_machines(schedule: Schedule, ticket: Ticket) -> dict[str, Activity]
         return {HUB: server}
     present = set(schedule.present(ticket))
     found = {}
-    for actor, name in ticket.hosts.items():
+    for actor, name in schedule.hosts(ticket).items():
         activity = schedule.activity(name, ticket)
         missing = ticket.waits and (name not in present or activity.state == "starting")
         if missing or actor in server.waits_for or _seems_to_hang(activity):
@@ -155,9 +164,10 @@ def _transfers(schedule: Schedule, ticket: Ticket, now: float) -> dict[str, str]
     Only a site knows its downloads and its attempts. The server sees each upload, also of earlier releases.
     """
     server = schedule.activity(HUB, ticket)
-    at_hub = [text for actor, text in server.transfers.items() if actor not in ticket.hosts]
+    hosts = schedule.hosts(ticket)
+    at_hub = [text for actor, text in server.transfers.items() if actor not in hosts]
     found = {HUB: at_hub[0]} if at_hub else {}
-    for actor, name in ticket.hosts.items():
+    for actor, name in hosts.items():
         member = schedule.members.get(name)
         if member is None or not member.online:
             continue

@@ -14,12 +14,17 @@ from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.at_user.own_transfers import transfer_interval_s
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, progress_cells
+from roleml.library.caveats import SiteAbsence
 from roleml.library.recorder.progress import BATCHES_S, LEAST_SHARE
 from roleml.library.recorder.transfers import transfer_lines
 from roleml.messaging.exceptions import MsgConnectionError
 
 #: The interval at which the logs of a run are searched for new warnings.
 LOGS_S = 2.0
+#: the reasons for an absence that are part of a fleet's daily life
+_PASSING = {
+    each.value for each in (SiteAbsence.OFFLINE, SiteAbsence.PAUSED, SiteAbsence.UNDECIDED, SiteAbsence.BUSY)
+}
 
 
 class Say(Protocol):
@@ -52,7 +57,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                     for line in warnings.read_new(view):
                         say(line)
                 logs_due_s = monotonic() + LOGS_S
-            status = (view.state, view.reason, view.present, view.hanging, view.refusals, _pauses(view))
+            status = _status_of(view)
             shows_batches = view.batches and monotonic() > batches_due_s
             if status != shown_status or view.position != shown_position or shows_batches:
                 batches_due_s = monotonic() + max(BATCHES_S, LEAST_SHARE * view.seconds)
@@ -70,6 +75,14 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     return view
 
 
+def _status_of(view: RunView) -> object:
+    """Return the facts whose change deserves an explanation. An open run's sites come and go all day."""
+    sites: object = (view.present, view.refusals)
+    if view.fleet is not None:
+        sites = (set(view.refusals.values()), view.fleet.absent.keys() - _PASSING)
+    return (view.state, view.reason, view.hanging, _pauses(view), sites)
+
+
 def _pauses(view: RunView) -> dict[str, str]:
     """Return the paused machines that a run waits for, with their reasons. The hub may be among them."""
     return {name: why for name, why in view.waiting.items() if why.startswith("paused")}
@@ -78,7 +91,8 @@ def _pauses(view: RunView) -> dict[str, str]:
 def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     """Return a line with a run's state and position. With `explains`, add the causes of a delay or error."""
     head = "  ".join(filter(None, [view.state, *progress_cells(view), view.batches and f"({view.batches})"]))
-    is_unusual = view.reason or view.refusals or view.hanging or view.present < len(view.hosts)
+    lacks_sites = view.fleet.absent if view.fleet else view.present < len(view.hosts)
+    is_unusual = view.reason or view.refusals or view.hanging or lacks_sites
     if not (explains and (is_unusual or _pauses(view))):
         return [head]
     if view.state == "finished":  # its processes end by themselves

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.common.status_text import abbreviate_names
 from roleml.runs.input_files import data_checksum
 from roleml.shared.replacing import replace_text
 
@@ -36,7 +37,7 @@ def site_checksum(configs: Mapping[str, Any], secret: str) -> str | None:
 
 
 def changed_data_warning(sites: Sequence[str]) -> str:
-    return f"the data of {', '.join(sites)} have changed during the run"
+    return f"the data of {abbreviate_names(sites)} have changed during the run"
 
 
 class PartChecksum:

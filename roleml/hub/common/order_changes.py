@@ -22,8 +22,11 @@ def encode_changes(known: Orders, current: Orders) -> Orders:
         if before is not None and before.candidates and run.candidates:
             if before.candidates is not run.candidates:
                 changes.candidates[run.token] = sorted({*before.candidates} ^ {*run.candidates})
-            before = replace(before, candidates=run.candidates)
-        if before is None or not is_same_assignment(before, run):
+            if not is_same_assignment(replace(before, candidates=run.candidates), run):
+                # Earlier releases would take the list of a resent run as it is, but get none with `hosts`.
+                runs.append(replace(run, candidates=None) if run.hosts else run)
+                changes.candidates.setdefault(run.token, [])
+        elif before is None or not is_same_assignment(before, run):
             runs.append(run)
     if known.keys is None or current.keys is None:
         return replace(current, runs=runs, changes=changes)
@@ -39,13 +42,13 @@ def apply_changes(known: Orders, answer: Orders) -> Orders:
     changes = answer.changes
     if changes is None:
         return replace(answer, keys=keys)
-    runs = {}
+    runs = {run.token: run for run in (*known.runs, *answer.runs)}
     for run in known.runs:
-        runs[run.token] = run
-        if changes.candidates.get(run.token):
-            candidates = {*(run.candidates or ())} ^ {*changes.candidates[run.token]}
-            runs[run.token] = replace(run, candidates=sorted(candidates))
-    runs |= {run.token: run for run in answer.runs}
+        if run.token in changes.candidates:
+            candidates = run.candidates
+            if changes.candidates[run.token]:
+                candidates = sorted({*(candidates or ())} ^ {*changes.candidates[run.token]})
+            runs[run.token] = replace(runs[run.token], candidates=candidates)
     if changes.keys:
         keys = {name: key for name, key in {**(keys or {}), **changes.keys}.items() if key is not None}
     current_runs = [runs[token] for token in changes.tokens if token in runs]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from roleml.hub.common.messages import HUB, OPEN, DeviceView, Overview, RunView
@@ -14,6 +14,10 @@ from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
 
 MOST_NAMES = 8
+#: A status shows each site up to this number, and else the number of sites in each state.
+MOST_SITES = 30
+#: the most different refusals or errors that an open run shows
+MOST_CAUSES = 5
 #: the words between the obstacles in one refusal
 ALSO = ". Also, "
 #: The start of an error that a handler has passed on, such as `north/trainer.train raised ValueError: `.
@@ -21,6 +25,7 @@ _PASSED_ON = re.compile(r"(?P<actor>[\w.@-]+)/[\w.-]+ raised (?=\w)")
 #: types that say nothing about the cause, unlike `KeyError` or `MemoryError`
 _PLAIN_TYPE = re.compile(r"^((Caller|Handler|Runtime|Value)Error: )+")
 _MOST_CLASSES = 20
+_SITE_STATES = ("busy", "free", "paused", "offline", "invited")
 
 
 def progress_cells(run: RunView) -> list[str]:
@@ -32,7 +37,23 @@ def progress_cells(run: RunView) -> list[str]:
         metric = f"{name} {run.metrics[name]:.4g}"
     if not run.hosts:
         return [run.position, metric, "", ""]
-    return [run.position, metric, f"{run.present} of {counted(len(run.hosts), 'site')}", clock(run.seconds)]
+    sites = f"{run.present} of {counted(len(run.hosts), 'site')}"
+    if run.fleet is not None:
+        sites = counted(run.fleet.fitting, "site")
+        if run.state in OPEN:
+            sites = f"{run.fleet.available} of {sites} available"
+    return [run.position, metric, sites, clock(run.seconds)]
+
+
+def describe_fleet(run: RunView) -> str:
+    """Return the numbers of an open run's sites by their state, or an empty text for any other run."""
+    fleet = run.fleet
+    if fleet is None or not fleet.fitting:
+        return ""
+    active = f", {fleet.active} active" if run.state == "running" else ""
+    absent = "".join(f"; {reason}: {count}" for reason, count in fleet.absent.items())
+    when = "open run" if run.state in OPEN else "at its end"
+    return f"{when}: {fleet.available} of {counted(fleet.fitting, 'site')} available{active}{absent}"
 
 
 def describe_classes(classes: Sequence[str]) -> str:
@@ -55,7 +76,7 @@ def state_and_refusals(run: RunView) -> list[str]:
         causes[origin] = cause
     return [
         joint.join(filter(None, [run.state, reason])),
-        *(f"{who}: {obstacle}" for who, why in _group_by_text(causes) for obstacle in why.split(ALSO)),
+        *(f"{who}: {obstacle}" for who, why in _group_causes(run, causes) for obstacle in why.split(ALSO)),
     ]
 
 
@@ -81,8 +102,10 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     lines = state_and_refusals(run)
     if not run.reason:  # the first line would only repeat the state
         del lines[0]
+    if describe_fleet(run):
+        lines.insert(1 if run.reason else 0, describe_fleet(run))
     causes = {name: split_failure(error)[2] for name, error in run.failures.items()}
-    for who, cause in _group_by_text(causes):
+    for who, cause in _group_causes(run, causes):
         if f"{who}: {cause}" not in lines:
             lines.append(f"{who} failed in every round: {cause}")
     if warnings:
@@ -117,12 +140,36 @@ def device_table(devices: Sequence[DeviceView], *, details: bool = False) -> lis
             lines += [printable(f"    {label:<13}{text}") for label, text in device_details(device)]
         elif device.warning:
             lines.append(printable(f"    warning: {device.warning}"))
+    return lines if details else lines + _consent_lines(devices)
+
+
+def group_sites(devices: Sequence[DeviceView]) -> dict[str, list[DeviceView]]:
+    """Return the sites in each state that occurs, from those at work to those that have never joined."""
+    groups: dict[str, list[DeviceView]] = {state: [] for state in _SITE_STATES}
+    for device in devices:
+        groups.setdefault(device.state, []).append(device)
+    return {state: group for state, group in groups.items() if group}
+
+
+def _fleet_table(devices: Sequence[DeviceView]) -> list[str]:
+    """Return a row for each state of a large fleet's sites, with their warnings."""
+    rows = [
+        [str(len(group)), state, abbreviate_names([each.name for each in group])]
+        for state, group in group_sites(devices).items()
+    ]
+    lines = align_columns([["SITES", "STATE", ""], *rows])
+    warnings = _group_by_text({each.name: each.warning for each in devices if each.warning})
+    lines += [printable(f"warning: {who}: {text}") for who, text in warnings]
+    return [*lines, *_consent_lines(devices), f"'roleml devices' lists all {len(devices)} sites"]
+
+
+def _consent_lines(devices: Sequence[DeviceView]) -> list[str]:
+    """Return a line about the keys that owners have yet to accept, or none."""
     doubters = [each.name for each in devices if each.unaccepted_keys]
-    if doubters and not details:
-        unaccepted = abbreviate_names(sorted({name for each in devices for name in each.unaccepted_keys}))
-        text = f"new keys ({unaccepted}) wait for the consent of {abbreviate_names(doubters)}"
-        lines.append(printable(text))
-    return lines
+    if not doubters:
+        return []
+    unaccepted = abbreviate_names(sorted({name for each in devices for name in each.unaccepted_keys}))
+    return [printable(f"new keys ({unaccepted}) wait for the consent of {abbreviate_names(doubters)}")]
 
 
 def device_details(device: DeviceView) -> list[tuple[str, str]]:
@@ -150,7 +197,8 @@ def device_details(device: DeviceView) -> list[tuple[str, str]]:
 def status_lines(overview: Overview) -> list[str]:
     """Return the sites, the runs that have not ended, and a pause of the hub."""
     runs = [run for run in overview.runs if run.state in OPEN]
-    lines = device_table(overview.all_devices)
+    devices = overview.all_devices
+    lines = _fleet_table(devices) if len(devices) > MOST_SITES else device_table(devices)
     if runs:
         lines += ["", *run_table(runs)]
     if overview.paused:
@@ -170,6 +218,17 @@ def _group_by_text(texts: Mapping[str, str]) -> list[tuple[str, str]]:
     for name, text in texts.items():
         names[text].append(name)
     return [(abbreviate_names(each), text) for text, each in names.items()]
+
+
+def _group_causes(run: RunView, causes: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Group causes as `_group_by_text` does. An open run shows only the most frequent ones."""
+    counts = Counter(cause for name, cause in causes.items() if name != HUB)
+    if run.fleet is None or len(counts) <= MOST_CAUSES:
+        return _group_by_text(causes)
+    frequent = dict(counts.most_common(MOST_CAUSES))
+    other = "other reasons, which 'roleml runs --json' lists"
+    shown = {name: cause for name, cause in causes.items() if name == HUB or cause in frequent}
+    return _group_by_text(shown | {name: other for name in causes if name not in shown})
 
 
 def align_columns(rows: list[list[str]]) -> list[str]:

@@ -8,9 +8,11 @@ from html import escape
 
 from roleml.hub.common.messages import OPEN, DeviceView, Overview, RunView
 from roleml.hub.common.status_text import (
+    MOST_SITES,
     abbreviate_names,
     device_details,
     explain_state,
+    group_sites,
     progress_cells,
     split_failure,
 )
@@ -27,6 +29,7 @@ from roleml.hub.ui.layout import (
     page_header,
     state_badge,
 )
+from roleml.shared.units import counted
 
 
 def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
@@ -39,15 +42,29 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
         **{state: states[state] for state in ("running", "queued", "finished")},
     }
     run_cards = "".join(_run_card(run, f"runs/{run.number}/") for run in overview.runs if run.state in OPEN)
-    device_cards = "".join(map(_device_card, devices))
     ended = [run for run in reversed(overview.runs) if run.state not in OPEN]
     rows = [_ended_row(run) for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
     return (
         page_header(overview.user, figures)
         + f'<h2>Open runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
-        + f'<h2>Sites</h2><div class="cards small">{device_cards or note("None yet: roleml join")}</div>'
+        + f"<h2>Sites</h2>{_sites_section(devices)}"
         + ended_runs_section(run_filter, [run.state for run in ended], rows)
     )
+
+
+def _sites_section(devices: list[DeviceView]) -> str:
+    """Return the HTML of a card for each site. A large fleet gets a folded list for each state instead."""
+    if len(devices) <= MOST_SITES:
+        cards = "".join(map(_device_card, devices))
+        return f'<div class="cards small">{cards or note("None yet: roleml join")}</div>'
+    rows = []
+    for state, group in group_sites(devices).items():
+        lines = [
+            (each.name, join_facts(*each.labels, each.version, each.detail, each.warning)) for each in group
+        ]
+        names = abbreviate_names([each.name for each in group])
+        rows.append(folded_row(counted(len(group), "site"), state, names, labelled_list(lines)))
+    return "".join(rows) + note("For the data sets and rules of each site: roleml devices")
 
 
 def run_banner(run: RunView) -> str:
@@ -78,7 +95,7 @@ def stop_confirmation(run: RunView) -> str:
 
 def _run_card(run: RunView, address: str) -> str:
     """Return the HTML of a run's card. `address` is the relative address of the run's page."""
-    is_bad = run.hanging or run.refusals or run.warnings or run.failures
+    is_bad = run.hanging or run.warnings or (run.fleet is None and (run.refusals or run.failures))
     notes = "".join(note(text, "bad" if is_bad else "") for text in explain_state(run))
     return (
         f'<div class="card" id="run-{run.number}"><div class="row"><a href="{address}">{run.number} '
