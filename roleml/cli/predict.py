@@ -41,7 +41,7 @@ def register(commands: Any) -> None:
         epilog=EXIT_CODES,
     )
     add = parser.add_argument
-    add("folder", metavar="RUN", help="folder or id of a run, or 'last'")
+    add("folder", metavar="RUN", help="folder or id of a run, 'last', or a site's delivered/USER/NAME")
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
     add("--model", help="your own model, as in the training, such as my_app.CNN")
     add("--client", metavar="NAME", help="use this simulated client's own model, as of fedbn or ditto")

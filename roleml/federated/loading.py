@@ -15,6 +15,7 @@ from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
+from roleml.runs.newest_model import newest_model_in
 from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
@@ -39,7 +40,8 @@ def load(
     The training data are not needed. The run is not unpickled, and no code runs that only it names.
 
     Args:
-        run: the folder of the run, its id, or `last`.
+        run: the folder of the run, its id, or `last`. At a site, `delivered/USER/NAME` stands for the
+            newest delivered model with that name.
         model: your own model, as you passed it to `train`. It is not needed for `mlp`, trees, a single
             estimator of scikit-learn, or a pretrained model by name.
         model_args: those arguments of the model that are Python objects. The others are saved.
@@ -53,7 +55,7 @@ def load(
         CommandError: there is no such run, or it has no model that predicts.
         ValueError: the run needs `model` or other code, or the model is not that of the run.
     """
-    folder = find_folder(run)
+    folder = newest_model_in(find_folder(run))
     if folder.is_file():  # the model
         folder = folder.parent
     description, model_folder = _find_last_complete_model(folder)

@@ -127,9 +127,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         "Lasso and Poisson models",
         {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
     ),
+    ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"whole answers"}
+UNRELEASED: set[str] = {"whole answers", "deliver_as"}
 
 
 @pytest.fixture(autouse=True)

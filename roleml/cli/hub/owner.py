@@ -139,6 +139,12 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
             f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
             decline,
         )
+    elif run.use is not None and run.use.only_delivers:
+        say(
+            f"the model of run {run.id} waits for your decision",
+            f"yes: roleml runs {record.folder} --approve {run.id}",
+            decline,
+        )
     else:
         say(
             f"run {run.id} waits for your decision",

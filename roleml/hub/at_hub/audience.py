@@ -56,9 +56,10 @@ class SiteAudience:
         names = self._sent.keys() if among is None else self._sent.keys() & among
         for name in names - self._notified:
             sent = self._sent[name]
-            runs = orders_of(name).runs
+            orders = orders_of(name)
+            runs = orders.runs
             has_runs = len(runs) == len(sent.runs) and all(map(is_same_assignment, runs, sent.runs))
-            if not has_runs or sent.keys not in (None, keys):
+            if not has_runs or sent.keys not in (None, keys) or sent.offers != orders.offers:
                 outdated.append(name)
         self._notified.update(outdated)
         return outdated

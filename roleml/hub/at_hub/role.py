@@ -22,6 +22,7 @@ from roleml.core.role.exceptions import CallerError
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.archive import Archive
 from roleml.hub.at_hub.audience import SiteAudience, UserAudience
+from roleml.hub.at_hub.deliveries import Deliveries
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
@@ -111,6 +112,7 @@ class Hub(Role, Runnable):
         self._sites = SiteAudience()
         self._idle_sites = IdleSites(self._schedule.members)
         self._users = UserAudience()
+        self._deliveries = Deliveries(runs.with_name("deliveries"), self._schedule)
         #: the keys at the last search for sites that need a notice
         self._announced_keys: dict[str, str] = {}
         self._keys = KeyDirectory(runs.with_name("keys.json"))
@@ -129,6 +131,7 @@ class Hub(Role, Runnable):
     def restore(self) -> None:
         """Continue with the stored queue. Raises the errors of `Store.load`, also for the other files."""
         self._keys.load()
+        self._deliveries.load()
         with suppress(OSError):  # the hub can work without its record, but not with one of a later format
             self._record.lines()
         state, self._submissions = self._store.load()
@@ -171,12 +174,16 @@ class Hub(Role, Runnable):
             schedule = self._schedule
             with self._lock:
                 removed = []
-                if settings is not self._applied:  # `hub init` also writes the file for a new password
+                is_reloaded = settings is not self._applied
+                if is_reloaded:  # `hub init` also writes the file for a new password
                     schedule.locked_out = self._unused_passwords.sites()
                     removed = self._remove_unadmitted(settings)
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
                 has_news |= schedule.advance(time.time())
+                has_news |= self._deliveries.advance(settings.is_user, has_news=has_news or is_reloaded)
+                ended = schedule.take_ended()
+                finished = [(t, self._submissions[t.digest]) for t in ended if t.state == "finished"]
                 if has_news:
                     self._submissions = {
                         each.digest: self._submissions[each.digest] for each in schedule.open
@@ -191,7 +198,11 @@ class Hub(Role, Runnable):
                     )
                 state = self._state
                 submissions = dict(self._submissions)
-                ended = schedule.take_ended()
+            for ticket, packed in finished:  # before the store deletes the submission
+                if ticket.fleet.deliver_as:
+                    self._deliveries.add(ticket, packed, self._runs / str(ticket.number))
+                    self._due.set()
+            self._deliveries.write()
             for each in ended:
                 self._record_event(each.state, each, each.stopped_by, "" if each.stopped_by else each.reason)
             if ended:
@@ -237,16 +248,21 @@ class Hub(Role, Runnable):
             names = [name for name in schedule.witnesses if self._sites.take_if_unnotified(name)]
             if has_news or keys is not self._announced_keys:
                 among = schedule.take_changed_orders()
-                if keys is not self._announced_keys:
+                if self._deliveries.take_new_offers() or keys is not self._announced_keys:
                     among = None
                 self._announced_keys = keys
-                names += self._sites.take_outdated(schedule.orders, keys, among)
+                names += self._sites.take_outdated(self._orders_of, keys, among)
+            names += self._deliveries.call_waiting_sites(now)
             names += self._idle_sites.unanswered(now)
             names = [name for name in names if schedule.members[name].online]
             self._idle_sites.record_notices(names, now)
             sessions = self._users.take_outdated(view_of, now)
         for name in (*sessions, *names):
             send_notice(self, name)
+
+    def _orders_of(self, name: str) -> Orders:
+        """Return the runs and the offered models of a site. The caller holds the lock."""
+        return replace(self._schedule.orders(name), offers=self._deliveries.offers_for(name))
 
     def _forget_session(self, session: str) -> None:
         with self._lock:
@@ -312,7 +328,8 @@ class Hub(Role, Runnable):
                 self._schedule.locked_out.remove(name)
                 self._unused_passwords.discard(name)
             self._schedule.check_in(name, state, now)
-            orders = replace(self._schedule.orders(name), keys=keys)
+            self._deliveries.record_receipts(name, state)
+            orders = replace(self._orders_of(name), keys=keys)
             orders = replace(orders, interval_s=self._idle_sites.grant_interval(name, orders))
             answer = self._sites.answer(name, state, orders, self._schedule.key_fingerprint)
         self._due.set()
@@ -353,6 +370,26 @@ class Hub(Role, Runnable):
             piece = memoryview(packed)[offset : offset + min(nbytes, LARGEST_PIECE_BYTES)]
             self._schedule.record_download(name, run.number, offset, len(piece), len(packed))
         return {"piece": bytes(piece), "total": len(packed)}
+
+    @Service(expand=True)
+    def read_delivery(
+        self, caller: RoleInstanceID, key: str, name: str, offset: int, nbytes: int
+    ) -> bytes | None:
+        """Return up to `CHUNK_BYTES` of a file of one of the caller's offers.
+
+        Return None if the caller has no such offer, or has to wait for a notice that it is its turn.
+        """
+        self.require(
+            offset >= 0 and nbytes > 0, "'offset' must not be negative, and 'nbytes' must be positive"
+        )
+        with self._lock:
+            delivery = self._deliveries.admit_download(caller.actor_name, key, name, time.time())
+        if delivery is None:
+            return None
+        try:
+            return delivery.read_piece(name, offset, min(nbytes, CHUNK_BYTES))
+        except OSError as error:
+            raise CallerError(f"the hub cannot read its copy of {name}") from error
 
     @Service(expand=True)
     def get_submission(self, caller: RoleInstanceID, token: str) -> Packed | None:
@@ -475,6 +512,7 @@ class Hub(Role, Runnable):
             if folder.exists():
                 shutil.rmtree(folder)
             with self._saving, self._lock:
+                self._deliveries.withdraw(number)
                 self._archive.delete(number)
                 schedule.forget(number)
         except OSError as error:
@@ -525,6 +563,7 @@ class Hub(Role, Runnable):
                     knows_rare_values=True,
                     paused=hub_pause(schedule),
                     compresses_downloads=True,
+                    delivers_models=True,
                 )
             )
 

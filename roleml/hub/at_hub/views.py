@@ -74,6 +74,7 @@ def run_view(schedule: Schedule, ticket: Ticket, now: float) -> RunView:
         failures=ticket.failures,
         submitted=ticket.submitted or ticket.began or ticket.ended,
         notes=ticket.notes,
+        delivery=_describe_delivery(ticket),
         caveats=[caveat.to_plain() for caveat in caveats],
         queue_filter=server.queue_filter if ticket.state == "running" else "",
         fleet=counts,
@@ -85,6 +86,12 @@ def _describe_pause(ticket: Ticket, counts: FleetCounts | None) -> str:
     if ticket.state != "running" or counts is None or counts.available >= ticket.needed:
         return ""
     return f"it pauses, since it needs {counted(ticket.needed, 'site')}, and has {counts.available}"
+
+
+def _describe_delivery(ticket: Ticket) -> str:
+    if ticket.state == "finished" and ticket.fleet.deliver_as:
+        return ticket.delivery or f"the model {ticket.fleet.deliver_as} is being sent to the sites"
+    return ""
 
 
 def hub_pause(schedule: Schedule) -> str:

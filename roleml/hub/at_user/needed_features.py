@@ -53,6 +53,7 @@ def needed_features(
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,
+        "deliver_as": value_at(config, "fleet", "deliver_as") is not None,
         "objects": any(str(each.value).startswith(f"{OBJECTS_MODULE}.") for each in values_in(config)),
         **{name: True for model in choices for name in model.framework.needed_features(model.arguments)},
         "local_steps": has_local_steps(config),

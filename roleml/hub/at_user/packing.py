@@ -19,6 +19,7 @@ from roleml.experiments.saved_model import describe_model
 from roleml.experiments.short_form.choices.options import STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
+from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
@@ -111,6 +112,11 @@ class Draft:
         return FleetOptions(**without_empty(self.config["fleet"]))
 
     @property
+    def fleet_of_first_run(self) -> dict[str, Any]:
+        """The section `fleet` for a study or survey before this run, which has no model to deliver."""
+        return {key: value for key, value in self.config["fleet"].items() if key != "deliver_as"}
+
+    @property
     def options(self) -> dict[str, Any]:
         """The section `federated` or `statistics`, as `--set` changes it. Raises ConfigError if invalid."""
         check_options(self.config, self.marks)
@@ -137,7 +143,7 @@ class Draft:
 
     def as_study(self, options: Mapping[str, Any]) -> Draft:
         """Return the draft of a section `statistics` with these options, for the same sites."""
-        config = {STUDY.name: options, "fleet": self.config["fleet"]}
+        config = {STUDY.name: options, "fleet": self.fleet_of_first_run}
         file = self.file.with_stem(f"{self.file.stem}-schema")
         return replace(self, file=file, config=config, marks=None, settings={})
 
@@ -211,6 +217,7 @@ class Draft:
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
+        require_deliverable(study, weights)
         options = short_options(study.short) or {}
         if options.get("start_from"):
             start = experiment.path.parent / Path(options["start_from"]).expanduser()

@@ -54,7 +54,7 @@ def survey_submission(draft: Draft) -> Submission:
             f"{draft.options['data']} is not on this machine, and only a signed run without noise may ask "
             f"the sites for the format of their samples; simulate the run first, or {SAMPLE_ADVICE}"
         )
-    section, fleet = with_placeholders(draft.options, draft.config["fleet"])
+    section, fleet = with_placeholders(draft.options, draft.fleet_of_first_run)
     relevant = {*DATA_KEYS, *_MODEL_OPTIONS} - set(DIVISION)
     training = {name: value for name, value in section.items() if name in relevant}
     protection = exact_sum_options(section)

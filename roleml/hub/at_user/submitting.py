@@ -111,6 +111,7 @@ class Preparation:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
         with suppress(MsgConnectionError):  # the broker stores the run for an offline hub
             self._check_downloads(client)
+            self._check_delivery(client)
         submission = self._with_schema_of_sites(client)
         if submission is not None:
             with suppress(MsgConnectionError):
@@ -124,6 +125,13 @@ class Preparation:
         if is_set and not self.overview(client).compresses_downloads:
             raise CommandError(
                 "'downloads' needs RoleML 1.0.0 or later at the hub; upgrade the hub, or remove the option"
+            )
+
+    def _check_delivery(self, client: HubClient) -> None:
+        """Raise CommandError if the run has `deliver_as`, and the hub is too old for it."""
+        if self._draft.fleet.deliver_as and not self.overview(client).delivers_models:
+            raise CommandError(
+                "'deliver_as' needs RoleML 1.1.0 or later at the hub; upgrade the hub, or remove the key"
             )
 
     def _add_caveats_for_earlier_hub(self, client: HubClient, submission: Submission) -> None:

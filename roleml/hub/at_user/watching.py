@@ -72,6 +72,8 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
             shown_status = status
             shown_position = view.position
     assert view is not None
+    if view.delivery:
+        say(view.delivery, "'roleml runs --broker' shows how many sites have it")
     return view
 
 
@@ -96,7 +98,7 @@ def _progress_lines(view: RunView, *, explains: bool) -> list[str]:
     if not (explains and (is_unusual or _pauses(view))):
         return [head]
     if view.state == "finished":  # its processes end by themselves
-        view = replace(view, waiting={})
+        view = replace(view, waiting={}, delivery="")
     details = explain_state(view, warnings=view.state == "failed")
     details = [line for line in details if line not in transfer_lines(view.transfers)]  # `watch` says them
     if view.reason and head == view.state:  # the first detail begins with the state

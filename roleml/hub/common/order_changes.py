@@ -28,6 +28,8 @@ def encode_changes(known: Orders, current: Orders) -> Orders:
                 changes.candidates.setdefault(run.token, [])
         elif before is None or not is_same_assignment(before, run):
             runs.append(run)
+    if known.offers == current.offers:
+        current = replace(current, offers=None)
     if known.keys is None or current.keys is None:
         return replace(current, runs=runs, changes=changes)
     if known.keys is not current.keys:
@@ -43,6 +45,8 @@ def apply_changes(known: Orders, answer: Orders) -> Orders:
     if changes is None:
         return replace(answer, keys=keys)
     runs = {run.token: run for run in (*known.runs, *answer.runs)}
+    if answer.offers is None:
+        answer = replace(answer, offers=known.offers)
     for run in known.runs:
         if run.token in changes.candidates:
             candidates = run.candidates

@@ -43,6 +43,13 @@ class Use:
     is_open: bool = False
     #: in an open run, the fewest sites in a sum of which this site is part; 1 without secure aggregation
     smallest_sum: int = 1
+    #: the name under which the site stores the run's final model; empty if it gets none
+    delivers: str = ""
+
+    @property
+    def only_delivers(self) -> bool:
+        """True if the run has finished, so that the site only stores its model."""
+        return bool(self.delivers) and not self.roles
 
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
@@ -53,12 +60,18 @@ class Use:
             and (self.columns is None or (other.columns is not None and {*other.columns} <= {*self.columns}))
             and promised <= {*other.protection}
             and other.signed <= self.signed
+            and other.delivers in ("", self.delivers)
             and other.is_open <= self.is_open
             and other.smallest_sum >= self.smallest_sum
         )
 
     def lines(self) -> list[tuple[str, str]]:
         """Return labelled lines for the owner of the site."""
+        purpose = self.purpose and f'"{self.purpose}" (the submitter\'s words)'
+        delivers = self.delivers and f"the final model, which this site stores as {self.delivers}"
+        if self.only_delivers:
+            data = "none: the run has finished, and nothing of it runs here"
+            return [("purpose", purpose), ("model", self.model), ("delivers", delivers), ("data", data)]
         code = "only installed code"
         if self.signed:
             code = "its own, signed, with all rights of the site"
@@ -78,8 +91,9 @@ class Use:
         epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
         protection = "; ".join(self.protection).replace("this device", "this site")  # see `Noise.__str__`
         return [
-            ("purpose", self.purpose and f'"{self.purpose}" (the submitter\'s words)'),
+            ("purpose", purpose),
             ("model", self.model),
+            ("delivers", delivers),
             ("rounds", rounds),
             ("other sites", other_sites),
             ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),

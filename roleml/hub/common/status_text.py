@@ -112,6 +112,8 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
         lines += [f"warning: {each}" for each in run.warnings]
     waiting = {name: why for name, why in run.waiting.items() if why != run.transfers.get(name)}
     lines += [f"{verb} {who} ({why})" for who, why in _group_by_text(waiting)]
+    if run.delivery:
+        lines.append(run.delivery)
     return lines + transfer_lines(run.transfers)
 
 

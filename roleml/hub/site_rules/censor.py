@@ -59,8 +59,12 @@ def public_check_in(check_in: CheckIn, folder: Path) -> CheckIn:
     def public(text: str) -> str:
         return without_paths(text.replace(str(folder), HIDDEN))  # its name may have spaces
 
+    receipts = check_in.receipts
+    if receipts is not None:
+        receipts = {key: replace(each, reason=public(each.reason)) for key, each in receipts.items()}
     return replace(
         check_in,
+        receipts=receipts,
         paused=public(check_in.paused),
         verdicts={token: public(text) for token, text in check_in.verdicts.items()},
         parts={token: replace(each, error=public(each.error)) for token, each in check_in.parts.items()},

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from roleml.hub.common.delivery import WEIGHT_FILES, Offer
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.site_use import Use
@@ -56,7 +57,8 @@ class SiteRun:
     owner: str
     name: str
     digest: str
-    #: waiting, approved, accepted, running, failed, ended, refused, withdrawn, declined or stopped
+    #: waiting, approved, accepted, running, failed, ended, refused, withdrawn, declined or stopped;
+    #: or delivered, if the site has stored the run's model without taking part
     state: str = ""
     reason: str = ""
     use: Use | None = None
@@ -72,6 +74,8 @@ class SiteRun:
     #: the digest of the code that the owner has trusted for this run alone, and her login name
     trusted_digest: str = ""
     trusted_by: str = ""
+    #: the time at which the site has stored the run's final model
+    delivered: str = ""
 
     @property
     def needs_trust(self) -> bool:
@@ -92,6 +96,11 @@ class SiteRun:
             return run
         if line.event == "trusted":
             return replace(run, trusted_digest=line.code_digest, trusted_by=line.by)
+        if line.event == "delivered":
+            run = replace(run, delivered=line.time)
+            if run.began:
+                return run
+            return replace(run, state="delivered", reason="", ended=line.time)
         if line.event == "sites":
             return replace(run, use=line.use)
         if (line.event, run.state) == ("ended", "failed"):
@@ -278,6 +287,38 @@ class SiteRecord(Record):
             self._add_event_with_files("accepted", known, submission, judged)
         return ""
 
+    def delivery_verdict(
+        self, run: Assignment, submission: Submission | None, judged: Use | str, *, asks: bool
+    ) -> str | None:
+        """Record a finished run whose model the hub offers, with the arguments and result of `verdict`.
+
+        An approval of this very run covers its model. Otherwise, the owner is only asked about the model, and
+        that approval lets no run begin.
+        """
+        if isinstance(judged, str) or submission is None:
+            return self.verdict(run, submission, judged, asks=asks)
+        asks = asks or bool(judged.code_digest)
+        with self._up_to_date():
+            known = self._runs.get((run.number, run.owner, submission.digest))
+        if known is not None and known.use is not None and known.use.delivers == judged.delivers:
+            is_approved = known.approved_by or not asks
+            if is_approved and known.state not in (*_DENIALS, "waiting"):
+                return ""
+        use = Use(model=judged.model, purpose=judged.purpose, delivers=judged.delivers)
+        return self.verdict(run, submission, use, asks=asks)
+
+    def record_delivery(self, offer: Offer) -> bool:
+        """Record that the site has stored an offered model. Return False if the record has that already."""
+        with self._up_to_date():
+            known = self._runs.get((offer.number, offer.owner, offer.digest))
+        if known is not None and (known.delivered or known.state in _DENIALS):
+            return False
+        checksums = [f"{name} {each.sha256}" for name, each in offer.files.items() if name in WEIGHT_FILES]
+        reason = f"as {offer.name}, with the SHA-256 of {', '.join(checksums)}"
+        run = known or SiteRun("", offer.number, offer.owner, "", offer.digest)
+        self._add_event("delivered", run, reason=reason)
+        return True
+
     def _ask_owner(self, run: SiteRun, submission: Submission, use: Use) -> None:
         """Record that a run waits for the owner. If it waits already, only update the list of other sites."""
         if run.state != "waiting" or run.use is None or run.use.code_digest != use.code_digest:
@@ -292,12 +333,18 @@ class SiteRecord(Record):
         known = self._find_started(run)
         return known.trusted_digest if known else ""
 
-    def end_others(self, numbers: Collection[int], digests: Collection[str]) -> None:
-        """Record the end of all open runs, except for those with one of these numbers or digests."""
+    def end_others(
+        self, numbers: Collection[int], digests: Collection[str], offered: Collection[int] = ()
+    ) -> None:
+        """Record the end of all open runs, except for those with one of these numbers or digests.
+
+        The hub offers the models of the runs in `offered`, so the decision about these stays open.
+        """
         with self._up_to_date():
             ended = [r for r in self._runs.values() if r.is_open and r.number not in numbers]
         for run in (each for each in ended if each.digest not in digests):
-            self._add_event("ended" if run.began else "withdrawn", run)
+            if run.number not in offered or run.state in ("running", "failed"):
+                self._add_event("ended" if run.began else "withdrawn", run)
 
     def is_stopped(self, run: Assignment) -> bool:
         """Tell whether the owner has stopped a run that has begun."""

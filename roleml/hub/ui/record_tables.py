@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from roleml.hub.at_site.delivered_models import delivered_folder
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
@@ -27,7 +28,7 @@ _WORK = {
     "tree-client": "grows decision trees, and sends sums over groups of rows, or the trees",
 }
 #: the labels of the lines that say how a run has ended
-_OUTCOME = ("reason", "first error", "tracebacks", "own scores")
+_OUTCOME = ("reason", "first error", "tracebacks", "own scores", "stored in")
 
 
 def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
@@ -58,6 +59,8 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
         lines.append(("own scores", str(scores_file(record.folder, run.number))))
     if run.began and personal_model_folder(record.folder, run.number).exists():
         lines.append(("own model", str(personal_model_folder(record.folder, run.number))))
+    if run.delivered and run.use is not None:
+        lines.append(("stored in", str(delivered_folder(record.folder, run.owner, run.use.delivers))))
     return [(label, text) for label, text in lines if text]
 
 

@@ -1,0 +1,226 @@
+"""A site's side of a delivery: it judges the run of each offered model, and then downloads that model."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from roleml.core.role.base import Role
+from roleml.core.role.exceptions import CallerError, HandlerError
+from roleml.hub.at_site.delivered_models import DeliveredModels, check_offer
+from roleml.hub.at_site.submissions import FIRST_PIECE_BYTES, PIECE_S
+from roleml.hub.common.delivery import (
+    FAILED,
+    FETCHING,
+    REFUSED,
+    STORED,
+    SUBMISSION,
+    UNAPPROVED,
+    Offer,
+    Receipt,
+)
+from roleml.hub.common.messages import CHUNK_BYTES, HUB_ROLE, Assignment
+from roleml.hub.common.site_use import Use
+from roleml.hub.common.submission import MOST_BYTES, Submission
+from roleml.hub.site_rules.policy import judge_run
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.shared.build import version_with_commit
+from roleml.shared.printable import printable
+from roleml.shared.system_errors import explain
+from roleml.shared.units import size
+from roleml.shared.usage import CommandError
+
+logger = logging.getLogger("roleml.hub")
+
+#: The time after which a site tries again to store a model, as after a full disk or a damaged download.
+RETRY_S = 600.0
+
+
+@dataclass
+class _Incoming:
+    """The progress of one offer."""
+
+    offer: Offer
+    receipt: Receipt
+    #: True once the run's submission is downloaded and verified
+    has_submission: bool = False
+    #: the settings with which the run was judged, and the result
+    settings: DeviceSettings | None = None
+    submission: Submission | None = None
+    judged: Use | str = ""
+    #: the monotonic time before which nothing is tried
+    retry_at_s: float = 0.0
+
+    @property
+    def run(self) -> Assignment:
+        """The run as a site would be asked about it in the queue."""
+        return Assignment(self.offer.number, self.offer.owner, "none")
+
+
+class ModelReceiver:
+    """The offers in a site's orders. For one thread."""
+
+    def __init__(self, role: Role, record: SiteRecord) -> None:
+        """`role` calls the hub."""
+        self._role = role
+        self._record = record
+        self._models = DeliveredModels(record.folder)
+        self._incoming: dict[str, _Incoming] = {}
+        self._offers: Sequence[Offer] | None = None
+        self._piece_bytes = FIRST_PIECE_BYTES
+        #: True if `download` has got a piece, and should be called again immediately
+        self.is_downloading = False
+
+    @property
+    def receipts(self) -> dict[str, Receipt]:
+        """The value of `CheckIn.receipts`."""
+        return {key: each.receipt for key, each in self._incoming.items()}
+
+    @property
+    def unfinished_runs(self) -> list[int]:
+        """The numbers of the runs whose models this site may still store."""
+        return [
+            each.offer.number
+            for each in self._incoming.values()
+            if each.receipt.state not in (STORED, REFUSED)
+        ]
+
+    def set_offers(self, offers: Sequence[Offer]) -> None:
+        """Take the offers of the hub's orders, and forget all others."""
+        if offers == self._offers:
+            return
+        self._offers = offers
+        before = self._incoming
+        self._incoming = {}
+        for offer in offers:
+            known = before.get(offer.key)
+            self._incoming[offer.key] = known if known and known.offer == offer else _new_incoming(offer)
+        self._models.remove_drafts_except(self._incoming.keys())
+
+    def follow_decisions(self, settings: DeviceSettings) -> None:
+        """Update the receipts after a change of the rules or a decision of the owner, without the hub."""
+        self._advance_all(settings, may_download=False)
+
+    def download(self, settings: DeviceSettings) -> None:
+        """Get a further piece of each missing file. Raises RoleInteractionError if the hub is offline."""
+        self._advance_all(settings, may_download=True)
+
+    def _advance_all(self, settings: DeviceSettings, *, may_download: bool) -> None:
+        self.is_downloading = False
+        for incoming in self._incoming.values():
+            if incoming.receipt.state == STORED or time.monotonic() < incoming.retry_at_s:
+                continue
+            try:
+                receipt = self._advance(incoming, settings, may_download=may_download)
+            except (OSError, ValueError, CommandError, CallerError, HandlerError) as error:
+                receipt = Receipt(FAILED, explain(error) if isinstance(error, OSError) else str(error))
+                incoming.retry_at_s = time.monotonic() + RETRY_S
+                incoming.has_submission = False
+            if receipt.reason and receipt != incoming.receipt:
+                _warn(incoming.offer, receipt.reason)
+            incoming.receipt = receipt
+
+    def _advance(self, incoming: _Incoming, settings: DeviceSettings, *, may_download: bool) -> Receipt:
+        """Take the next steps of one offer, as far as they are possible now."""
+        offer = incoming.offer
+        if not self._models.folder_of(offer).exists():
+            if not incoming.has_submission:
+                if not (may_download and self._download_files(offer, [SUBMISSION], settings)):
+                    return Receipt(FETCHING)
+                incoming.has_submission = True
+            refusal = self._verdict(incoming, settings)
+            if refusal is None:
+                return Receipt(UNAPPROVED)
+            if refusal:
+                return Receipt(REFUSED, refusal)
+            names = [name for name in offer.files if name != SUBMISSION]
+            if not (may_download and self._download_files(offer, names, settings)):
+                return Receipt(FETCHING)
+            self._models.complete(offer)
+        if self._record.record_delivery(offer):
+            folder = self._models.folder_of(offer)
+            logger.info("the model of run %d of %s is in %s", offer.number, offer.owner, folder)
+        self._models.update_newest(offer)
+        return Receipt(STORED)
+
+    def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
+        """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""
+        if incoming.settings != settings:
+            packed = self._models.draft_of(incoming.offer, SUBMISSION).read_bytes()
+            incoming.submission, incoming.judged = _judge(incoming, packed, settings)
+            incoming.settings = settings
+        return self._record.delivery_verdict(
+            incoming.run, incoming.submission, incoming.judged, asks=settings.approve
+        )
+
+    def _download_files(self, offer: Offer, names: Sequence[str], settings: DeviceSettings) -> bool:
+        """Download a piece of each file, up to the first incomplete one. Return True if all are verified.
+
+        Raises:
+            ValueError: the disk is too full, or a file does not match its digest.
+        """
+        missing = {
+            name: offer.files[name].nbytes - self._models.received_bytes(offer, name) for name in names
+        }
+        needed = sum(missing.values())
+        if needed and shutil.disk_usage(self._record.folder).free - needed < settings.min_free_mb * 1e6:
+            raise ValueError(f"its disk has no room for {size(needed)}")
+        for name, nbytes in missing.items():
+            if nbytes > 0 and self._download_piece(offer, name, nbytes) < nbytes:
+                return False
+        for name in names:
+            self._models.verify(offer, name)
+        return True
+
+    def _download_piece(self, offer: Offer, name: str, missing: int) -> int:
+        """Append the next piece to a file's draft, and return its size. It is 0 until this site's turn."""
+        nbytes = min(missing, self._piece_bytes)
+        request = {"key": offer.key, "name": name, "offset": offer.files[name].nbytes - missing}
+        began_s = time.monotonic()
+        self._piece_bytes = FIRST_PIECE_BYTES  # in case the call fails
+        piece = self._role.call(HUB_ROLE, "read-delivery", {**request, "nbytes": nbytes})
+        if piece is None:
+            return 0
+        if not isinstance(piece, bytes) or len(piece) != nbytes:
+            raise ValueError(f"the hub's copy of {name} is damaged")
+        bytes_per_s = nbytes / max(time.monotonic() - began_s, 0.001)
+        self._piece_bytes = min(max(FIRST_PIECE_BYTES, int(PIECE_S * bytes_per_s)), CHUNK_BYTES)
+        self._models.append(offer, name, piece)
+        self.is_downloading |= nbytes < missing
+        return nbytes
+
+
+def _new_incoming(offer: Offer) -> _Incoming:
+    """Return the first state of an offer. A malformed one is refused for good."""
+    try:
+        check_offer(offer)
+        if offer.files[SUBMISSION].nbytes > 2 * MOST_BYTES:
+            raise ValueError("the run's submission is too large")
+    except ValueError as error:
+        _warn(offer, str(error))
+        return _Incoming(offer, Receipt(REFUSED, str(error)), retry_at_s=float("inf"))
+    return _Incoming(offer, Receipt(FETCHING))
+
+
+def _judge(
+    incoming: _Incoming, packed: bytes, settings: DeviceSettings
+) -> tuple[Submission | None, Use | str]:
+    """Return the submission of an offer if it can be read, and its use of the site or a refusal."""
+    offer = incoming.offer
+    try:
+        submission = Submission.unpack(packed, has_weights=False)
+        if (submission.digest, submission.study.fleet.deliver_as) != (offer.digest, offer.name):
+            return None, "the run has not asked to deliver this model"
+        return submission, judge_run(settings, incoming.run, submission)
+    except Exception as error:  # noqa: BLE001  # no submission may end the thread of a site
+        return None, f"RoleML {version_with_commit()} cannot read the run: {error}"
+
+
+def _warn(offer: Offer, reason: str) -> None:
+    logger.warning(
+        "%s", printable(f"the model of run {offer.number} of {offer.owner} is not stored: {reason}")
+    )

@@ -1,0 +1,347 @@
+"""The hub delivers a finished run's model to real site roles, in one process. No run gets a process."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import yaml
+
+from roleml import federated
+from roleml.cli.main import main
+from roleml.core.builders.errors import ConfigError
+from roleml.core.role.exceptions import CallerError
+from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
+from roleml.hub.at_site.device import Device
+from roleml.hub.at_user.packing import Draft, read_submission
+from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.at_user.submitting import Preparation
+from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
+from roleml.hub.common.site_use import Use
+from roleml.hub.common.status_text import run_table
+from roleml.hub.site_rules.policy import judge_run
+from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.shared.usage import CommandError
+from tests.actors import wait_until
+from tests.hub.at_hub import test_role
+
+place = test_role.place
+
+TRAINING = {"model": "mlp", "data": "t.csv", "target": "state", "rounds": 1}
+SHORT_FORM = {"federated": {"reader": None, "start_from": False}}
+
+
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory):
+    """The folder of a simulated run, which stands for the results of each submitted one."""
+    folder = tmp_path_factory.mktemp("trained")
+    rows = "".join(f"{heat},{'worn' if heat > 30 else 'fine'}\n" for heat in range(60))
+    (folder / "t.csv").write_text("heat,state\n" + rows)
+    options = {**TRAINING, "data": str(folder / "t.csv")}
+    federated.train(**options, clients=2, output=folder / "run", quiet=True)
+    return folder / "run"
+
+
+def write_run(trained, document=None, **fleet):
+    file = trained.with_name("nightly.yaml")
+    document = document or {"federated": TRAINING}
+    file.write_text(yaml.safe_dump({**document, "fleet": {"deliver_as": "wear", **fleet}}))
+    return file
+
+
+class Study:
+    """Runs that train on the site `north`, which stands for a 1.0.0 site afterwards, and other sites."""
+
+    def __init__(self, place, trained):
+        self.place, self.trained = place, trained
+        self.settings, self.parts = {}, {}
+
+    def begin(self, **fleet):
+        place = self.place
+        number = place.alice.submit(read_submission(write_run(self.trained, **fleet)))
+
+        def has_begun():
+            place.accept(place.north)
+            return place.alice.view(number).state == "running"
+
+        wait_until(has_begun)
+        return number
+
+    def finish(self, number, files=("predictor.json", "model.npz")):
+        place = self.place
+        results = place.folder / "runs" / str(number)
+        results.mkdir(parents=True)
+        for name in files:
+            (results / name).write_bytes((self.trained / name).read_bytes())
+        (run,) = place.check_in(place.hub.roles["machine"]).runs
+        place.check_in(place.hub.roles["machine"], parts={run.token: Activity("finished")})
+        wait_until(lambda: any(words in self.delivery(number) for words in ("stored on", "cannot")))
+        return number
+
+    def train(self, **fleet):
+        return self.finish(self.begin(**fleet))
+
+    def join(self, name, paused="", **settings):
+        folder = self.place.folder / name
+        folder.mkdir(exist_ok=True)
+        data = {"*": str(self.trained.with_name("t.csv"))}
+        own = {"name": name, "folder": str(folder), "data": data, "min_free_mb": 0}
+        self.settings[name] = DeviceSettings(**own | settings)
+        parts = self.parts[name] = test_role.Idle()
+        parts.paused = lambda: paused
+        record = SiteRecord(folder)
+        device = Device(lambda: self.settings[name], parts, record=record)
+        actor = self.place.start(name, {"device": device}, relationships={"hub": ["hub/hub"]})
+        wait_until(lambda: name in [each.name for each in self.place.alice.overview().devices])
+        return record, actor
+
+    def delivery(self, number):
+        return self.place.alice.view(number).delivery
+
+    def shows(self, number, text):
+        wait_until(lambda: text in self.delivery(number))
+
+    def models(self, name):
+        files = (self.place.folder / name).glob("delivered/alice/wear/*/model.npz")
+        return sorted(int(file.parent.name.split("-")[1]) for file in files)
+
+
+@pytest.fixture
+def study(place, trained, monkeypatch):
+    for name in ("BUSY_S", "IDLE_S"):
+        monkeypatch.setattr(f"roleml.hub.at_site.device.{name}", 0.03)
+    return Study(place, trained)
+
+
+def events(record):
+    return [line.event for line in record.lines() if line.event != "sites"]
+
+
+def test_a_site_that_joins_after_a_restart_of_the_hub_predicts_like_the_run(study, place, trained, capsys):
+    number = study.train()
+    place.restart()
+    record, _ = study.join("late")
+    place.check_in(place.north)
+    study.shows(number, "the model wear is stored on 1 of 2 sites; 1 unable (needs RoleML 1.1.0 or later)")
+    assert "    the model wear is stored on 1 of 2" in "\n".join(run_table(place.alice.overview().runs))
+    assert events(record) == ["accepted", "delivered"]
+    assert record.find("1").state == "delivered"
+
+    path = record.folder / "delivered" / "alice" / "wear"
+    (folder,) = path.glob("run-1-*")
+    assert sorted(file.name for file in folder.iterdir()) == ["delivery.json", "model.npz", "predictor.json"]
+    description = json.loads((folder / "predictor.json").read_text())
+    assert (description["short_form"], "test_checksum" in description) == (SHORT_FORM, False)
+    outputs = []
+    for run in (path, trained):
+        assert main(["predict", str(run), str(trained.with_name("t.csv")), "--proba"]) == 0
+        outputs.append(capsys.readouterr().out)
+    assert outputs[0] == outputs[1]
+    assert len(outputs[0].splitlines()) == 61
+
+
+def test_the_count_includes_offline_sites_after_a_restart_of_the_hub(study, place):
+    number = study.train()
+    _, actor = study.join("west")
+    study.shows(number, "stored on 1 of 2")
+    actor.stop()
+    wait_until(
+        lambda: any("stored" in file.read_text() for file in place.folder.glob("deliveries/*/receipts.json"))
+    )
+    place.restart()
+    study.join("late")
+    study.shows(number, "stored on 2 of 3")
+
+
+def test_the_approval_of_a_run_covers_its_model(study):
+    record, _ = study.join("west", approve=True)
+    number = study.place.alice.submit(read_submission(write_run(study.trained, devices="west")))
+    wait_until(lambda: record.runs())
+    assert ("delivers", "the final model, which this site stores as wear") in record.find("1").use.lines()
+    record.approve("1")
+    wait_until(lambda: study.place.accept() or study.parts["west"].wanted)
+    study.shows(study.finish(number), "stored on 1 of 1 site")
+    assert events(record) == ["asked", "approved", "began", "ended", "delivered"]
+
+
+def test_a_late_site_gets_no_weights_until_its_owner_approves(study, capsys):
+    number = study.train()
+    approving, declining = (study.join(name, approve=True)[0] for name in ("east", "west"))
+    study.shows(number, "2 not approved yet")
+    assert not list(study.place.folder.glob("*st/**/model.npz"))
+    assert main(["runs", str(approving.folder)]) == 0
+    assert "nothing of it runs here" in capsys.readouterr().out
+    approving.approve("1")
+    declining.stop(1)
+    study.shows(number, "stored on 1 of 3")
+    study.shows(number, "1 refused (its rule 'approve': its owner has said no)")
+    assert (study.models("east"), study.models("west")) == ([1], [])
+    assert (events(approving), events(declining)) == (
+        ["asked", "approved", "delivered"],
+        ["asked", "declined"],
+    )
+
+
+def test_the_approval_of_a_model_lets_no_run_begin_and_another_approval_covers_no_model(trained, tmp_path):
+    submission = read_submission(write_run(trained))
+    settings = DeviceSettings(name="west", data={"*": str(trained.with_name("t.csv"))}, approve=True)
+    queued = Assignment(1, "alice", "a")
+    use = judge_run(settings, queued, submission)
+    assert isinstance(use, Use)
+    assert not replace(use, delivers="").covers(use)
+    assert not replace(use, delivers="heat").covers(use)
+    record = SiteRecord(tmp_path)
+    assert record.delivery_verdict(queued, submission, use, asks=True) is None
+    record.approve("1")
+    assert record.delivery_verdict(queued, submission, use, asks=True) == ""
+    assert record.delivery_verdict(replace(queued, number=2), submission, use, asks=True) is None
+    assert record.verdict(replace(queued, hosts={"west": "west"}), submission, use, asks=True) is None
+
+
+def test_a_site_applies_its_rules_and_follows_their_change(study):
+    number = study.train()
+    study.join("west", signed_only=True)
+    study.join("of-bob", works_for=["bob"])
+    study.join("asleep", paused="it works sat-sun")
+    study.shows(number, "stored on 0 of 3")
+    study.shows(number, "1 refused (it only takes signed runs")
+    study.settings["west"] = replace(study.settings["west"], signed_only=False)
+    study.shows(number, "stored on 1 of 3")
+    assert [study.models(name) for name in ("west", "of-bob", "asleep")] == [[1], [], []]
+
+
+def test_a_damaged_model_or_a_full_disk_stores_nothing_until_it_is_fixed(study, place, monkeypatch):
+    monkeypatch.setattr("roleml.hub.at_site.model_receiver.RETRY_S", 0.2)
+    number = study.train()
+    (file,) = place.folder.glob("deliveries/*/model.npz")
+    content = file.read_bytes()
+    file.write_bytes(content[::-1])
+    study.join("west", min_free_mb=10**12)
+    study.shows(number, "1 failed (its disk has no room for")
+    study.settings["west"] = replace(study.settings["west"], min_free_mb=0)
+    study.shows(number, "1 failed (model.npz does not match its digest)")
+    assert study.models("west") == []
+    file.write_bytes(content)
+    study.shows(number, "stored on 1 of 2")
+
+
+def test_sites_download_in_turns_and_pieces(study, trained, monkeypatch):
+    monkeypatch.setattr("roleml.hub.at_hub.download_turns.MOST_TURNS", 1)
+    for name in ("FIRST_PIECE_BYTES", "CHUNK_BYTES"):
+        monkeypatch.setattr(f"roleml.hub.at_site.model_receiver.{name}", 1000)
+    number = study.begin()
+    records = [study.join(name)[0] for name in ("a", "b", "c")]
+    study.shows(study.finish(number), "stored on 3 of 4")
+    for record in records:
+        delivered = federated.load(record.folder / "delivered/alice/wear").model.get_params()
+        np.testing.assert_equal(delivered, federated.load(trained).model.get_params())
+
+
+def test_only_some_of_a_thousand_sites_download_at_a_time_and_each_gets_its_turn():
+    turns, names = DownloadTurns(), [f"d{number}" for number in range(1000)]
+    downloading = [name for name in names if turns.request(name, 0)]
+    served, now = [], 0
+    while downloading:
+        assert len(downloading) <= MOST_TURNS
+        assert turns.advance(lambda _: True, now) == []
+        served += downloading
+        for name in downloading[1:]:  # the first one stalls
+            turns.release(name)
+        now += STALLED_S
+        downloading = turns.advance(lambda name: name != "d500", now)
+    assert served == [name for name in names if name != "d500"]
+
+
+def test_the_hub_keeps_only_the_newest_model_of_a_name_and_a_few_names(study, place, monkeypatch):
+    def offered():
+        return sorted(int(folder.name.split("-")[1]) for folder in place.folder.glob("deliveries/*"))
+
+    monkeypatch.setattr("roleml.hub.at_hub.deliveries.MOST_DELIVERIES", 2)
+    study.train()
+    study.train()
+    study.shows(1, "the hub no longer offers it")
+    study.train(deliver_as="heat", devices="north")
+    _, actor = study.join("late")
+    study.shows(2, "stored on 1 of 2")
+    assert (study.models("late"), offered()) == ([2], [2, 3])
+    assert not (place.folder / "late/delivered/alice/heat").exists()
+    study.train(deliver_as="noise", devices="north")
+    wait_until(lambda: offered() == [3, 4])
+    place.check_in(place.hub.roles["machine"])
+    place.carol.delete_run(4)
+    assert offered() == [3]
+    place.settings = replace(place.settings, users=["bob"])
+    wait_until(lambda: offered() == [])
+    assert study.models("late") == [2]
+
+
+def test_a_site_reads_only_the_files_of_its_own_offers(study, place):
+    study.train(devices="north")
+    (offer,) = place.check_in(place.north, receipts={}).offers
+
+    def read(role, name, offset=0):
+        return role.call(
+            HUB_ROLE, "read-delivery", {"key": offer.key, "name": name, "offset": offset, "nbytes": 2}
+        )
+
+    assert place.check_in(place.dave, receipts={}).offers == []
+    assert read(place.north, "model.npz") == b"PK"
+    assert [read(place.north, "receipts.json"), read(place.dave, "model.npz")] == [None, None]
+    with pytest.raises(CallerError, match="must not be negative"):
+        read(place.north, "model.npz", -1)
+
+
+def test_a_run_without_a_model_says_so(study):
+    number = study.finish(study.begin(), files=())
+    assert (
+        study.delivery(number)
+        == "the model cannot be delivered: the run has stored no model that can predict"
+    )
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        {"class": "planted.Model", "arguments": {}},
+        {"class": "torch-module", "arguments": {"module": "planted.Model"}},
+        {"class": "mlp", "arguments": {"n_features": "planted.Model"}},
+    ],
+)
+def test_predict_imports_no_code_that_a_delivered_model_names(trained, tmp_path, monkeypatch, capsys, model):
+    folder = tmp_path / "run-1-0123abcd"
+    folder.mkdir()
+    (tmp_path / "newest.txt").write_text(folder.name)
+    description = json.loads((trained / "predictor.json").read_text())
+    (folder / "predictor.json").write_text(json.dumps({**description, "model": model}))
+    (folder / "model.npz").write_bytes((trained / "model.npz").read_bytes())
+    (tmp_path / "planted.py").write_text("class Model: ...\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert main(["predict", str(tmp_path), str(trained.with_name("t.csv"))]) == 2
+    assert "planted" not in sys.modules
+    assert "planted" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("document", "fleet", "error"),
+    [
+        ({"statistics": {"data": "t.csv"}}, {}, "this run trains no model"),
+        ({"federated": {**TRAINING, "algorithm": "ditto"}}, {}, "each site gets a personal model"),
+        (None, {"deliver_as": "../wear"}, "cannot name a model's folder"),
+    ],
+)
+def test_a_run_that_cannot_deliver_is_rejected(trained, document, fleet, error):
+    with pytest.raises((CommandError, ConfigError), match=error):
+        read_submission(write_run(trained, document, **fleet))
+
+
+def test_an_earlier_hub_is_rejected_before_any_study(trained, place, monkeypatch):
+    monkeypatch.setattr(place.alice, "overview", lambda: Overview("alice"))
+    draft = Draft.read(Path(write_run(trained)), None, {}, {})
+    assert "deliver_as" not in draft.as_study({"data": "t.csv"}).config["fleet"]
+    with pytest.raises(CommandError, match=r"'deliver_as' needs RoleML 1\.1\.0 or later at the hub"):
+        Preparation(draft, ShownNotes(print)).complete(place.alice)

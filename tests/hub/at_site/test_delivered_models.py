@@ -1,0 +1,128 @@
+"""The delivered models in a site's folder, and the one path that names the newest."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import replace
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from roleml.hub.at_site.delivered_models import KEPT_MODELS, DeliveredModels, check_offer, delivered_folder
+from roleml.hub.common.delivery import Offer, OfferedFile
+from roleml.runs.newest_model import NEWEST, newest_model_in
+from roleml.shared.usage import CommandError
+
+NAMES = ("submission", "predictor.json", "model.npz")
+
+
+def offer_of(number, owner="alice", name="wear", submitted=None):
+    content = b"%d" % number
+    files = dict.fromkeys(NAMES, OfferedFile(len(content), hashlib.sha256(content).hexdigest()))
+    digest = hashlib.sha256(f"{number}{submitted}".encode()).hexdigest()[:32]
+    return Offer(number, owner, name, digest, submitted or float(number), files)
+
+
+def store(site, offer):
+    models = DeliveredModels(site)
+    for name in offer.files:
+        models.append(offer, name, b"%d" % offer.number)
+        models.verify(offer, name)
+    models.complete(offer)
+    models.update_newest(offer)
+
+
+def newest(site, owner="alice", name="wear"):
+    return int((newest_model_in(delivered_folder(site, owner, name)) / "model.npz").read_text())
+
+
+def kept(site):
+    return sorted(int(file.read_text()) for file in site.glob("delivered/alice/wear/*/model.npz"))
+
+
+@pytest.mark.parametrize("numbers", list(permutations([8, 9, 10, 11]))[::5])
+def test_the_last_submitted_models_stay_in_whatever_order_they_arrive(tmp_path, numbers):
+    for count, number in enumerate(numbers, 1):
+        store(tmp_path, offer_of(number))
+        assert newest(tmp_path) == max(numbers[:count])
+        assert kept(tmp_path) == sorted(numbers[:count])[-KEPT_MODELS:]
+
+
+def test_the_first_run_of_a_hub_that_was_set_up_again_is_the_newest(tmp_path):
+    store(tmp_path, offer_of(40))
+    store(tmp_path, offer_of(1, submitted=50.0))
+    assert newest(tmp_path) == 1
+
+
+def test_pruning_leaves_other_names_users_and_personal_models(tmp_path):
+    personal = tmp_path / "models" / "run-1" / "model.npz"
+    personal.parent.mkdir(parents=True)
+    personal.write_text("own")
+    store(tmp_path, offer_of(1, owner="bob"))
+    store(tmp_path, offer_of(2, name="heat"))
+    for number in range(3, 8):
+        store(tmp_path, offer_of(number))
+    assert (newest(tmp_path, owner="bob"), newest(tmp_path, name="heat"), kept(tmp_path)) == (1, 2, [5, 6, 7])
+    assert personal.read_text() == "own"
+
+
+@pytest.mark.parametrize(
+    "step", ["pathlib.Path.rename", "roleml.hub.at_site.delivered_models.set_newest_model"]
+)
+def test_a_power_cut_leaves_the_earlier_model(tmp_path, monkeypatch, step):
+    def cut(*_):
+        raise KeyboardInterrupt
+
+    store(tmp_path, offer_of(1))
+    monkeypatch.setattr(step, cut)
+    with pytest.raises(KeyboardInterrupt):
+        store(tmp_path, offer_of(2))
+    assert newest(tmp_path) == 1
+
+
+def test_a_file_with_another_digest_is_deleted(tmp_path):
+    models, offer = DeliveredModels(tmp_path), offer_of(1)
+    models.append(offer, "model.npz", b"2")
+    with pytest.raises(ValueError, match="does not match its digest"):
+        models.verify(offer, "model.npz")
+    assert models.received_bytes(offer, "model.npz") == 0
+
+
+def test_a_folder_of_a_later_format_is_neither_used_nor_deleted(tmp_path):
+    later = delivered_folder(tmp_path, "alice", "wear") / "run-99-0123abcd"
+    later.mkdir(parents=True)
+    (later / "delivery.json").write_text(json.dumps({"format": 2}))
+    for number in range(1, 6):
+        store(tmp_path, offer_of(number))
+    assert (newest(tmp_path), later.exists()) == (5, True)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"owner": "../up"},
+        {"owner": ""},
+        {"name": ".."},
+        {"name": "a/b"},
+        {"name": "Wear"},
+        {"name": "nul"},
+        {"digest": "../" * 10 + "ab"},
+        {"number": -1},
+        {"files": dict.fromkeys([*NAMES, "../model.npz"], OfferedFile(1, ""))},
+        {"files": dict.fromkeys([*NAMES[:2], "model.pkl"], OfferedFile(1, ""))},
+    ],
+)
+def test_an_offer_with_an_unsafe_name_is_rejected(change):
+    check_offer(offer_of(1))
+    with pytest.raises(ValueError, match=r"name|malformed|other files"):
+        check_offer(replace(offer_of(1), **change))
+
+
+@pytest.mark.parametrize("text", ["..", "", "run-1-0123abcd"])
+def test_a_damaged_pointer_is_an_error(tmp_path: Path, text):
+    assert newest_model_in(tmp_path) == tmp_path
+    (tmp_path / NEWEST).write_text(text)
+    with pytest.raises(CommandError, match="does not name a model"):
+        newest_model_in(tmp_path)
