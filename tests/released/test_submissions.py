@@ -141,9 +141,9 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("released_readers.py").write_text(READERS)
 
 
-def packed(**options: Any) -> bytes:
+def packed(fleet: Any = None, **options: Any) -> bytes:
     experiment = experiment_of(**{"model": "mlp", "data": "t.csv", **options})
-    return Draft(experiment.path, experiment.short, from_python=True).with_fleet({}).submission().pack()
+    return Draft(experiment.path, experiment.short, from_python=True).with_fleet(fleet or {}).submission().pack()
 
 
 def judge(package: str, run_count: int) -> list[str]:

@@ -33,6 +33,8 @@ from roleml.shared.usage import CommandError
 
 #: A place, such as "on north", and the action that is needed there.
 Step = tuple[str, str]
+#: More new sites than this share one step.
+_MOST_SITE_STEPS = 10
 
 
 def update_study(arguments: argparse.Namespace) -> None:
@@ -64,6 +66,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     rules = _update_rules(arguments, members, rules, changes, set(without_file).intersection(members.devices))
 
     steps: list[Step] = []
+    site_steps: list[Step] = []
     holders_by_keys = defaultdict(list)
     for name in invited:
         invitation = folder / f"{name}{SUFFIX}"
@@ -78,7 +81,10 @@ def update_study(arguments: argparse.Namespace) -> None:
         if keys and name not in members.added:
             holders_by_keys[name in members.devices, tuple(keys)].append(name)
         elif name in named or name in without_file:
-            steps.append(first_step)
+            (site_steps if name in members.devices else steps).append(first_step)
+    if len(site_steps) > _MOST_SITE_STEPS:
+        site_steps = [(f"on each of {len(site_steps)} sites", f"roleml join NAME{SUFFIX} --data PATH")]
+    steps = site_steps + steps
     for name in members.removed:
         (folder / f"{name}{SUFFIX}").unlink(missing_ok=True)
     if before.folder:

@@ -40,7 +40,7 @@ SHORT_FORM = {"federated": {"reader": None, "start_from": False}}
 def trained(tmp_path_factory):
     """The folder of a simulated run, which stands for the results of each submitted one."""
     folder = tmp_path_factory.mktemp("trained")
-    rows = "".join(f"{heat},{'worn' if heat > 30 else 'fine'}\n" for heat in range(60))
+    rows = "".join(f"{n * 7 % 40},{'worn' if n * 7 % 40 > 20 else 'fine'}\n" for n in range(60))
     (folder / "t.csv").write_text("heat,state\n" + rows)
     options = {**TRAINING, "data": str(folder / "t.csv")}
     federated.train(**options, clients=2, output=folder / "run", quiet=True)
@@ -138,6 +138,7 @@ def test_a_site_that_joins_after_a_restart_of_the_hub_predicts_like_the_run(stud
     description = json.loads((folder / "predictor.json").read_text())
     assert (description["short_form"], "test_checksum" in description) == (SHORT_FORM, False)
     outputs = []
+    capsys.readouterr()
     for run in (path, trained):
         assert main(["predict", str(run), str(trained.with_name("t.csv")), "--proba"]) == 0
         outputs.append(capsys.readouterr().out)
@@ -266,7 +267,7 @@ def test_the_hub_keeps_only_the_newest_model_of_a_name_and_a_few_names(study, pl
     study.train()
     study.shows(1, "the hub no longer offers it")
     study.train(deliver_as="heat", devices="north")
-    _, actor = study.join("late")
+    study.join("late")
     study.shows(2, "stored on 1 of 2")
     assert (study.models("late"), offered()) == ([2], [2, 3])
     assert not (place.folder / "late/delivered/alice/heat").exists()
@@ -330,7 +331,7 @@ def test_predict_imports_no_code_that_a_delivered_model_names(trained, tmp_path,
     ("document", "fleet", "error"),
     [
         ({"statistics": {"data": "t.csv"}}, {}, "this run trains no model"),
-        ({"federated": {**TRAINING, "algorithm": "ditto"}}, {}, "each site gets a personal model"),
+        ({"federated": {**TRAINING, "algorithm": "local"}}, {}, "each site gets a personal model"),
         (None, {"deliver_as": "../wear"}, "cannot name a model's folder"),
     ],
 )

@@ -163,6 +163,20 @@ def test_the_users_of_another_hub_stay(users: dict[str, Any], capsys: pytest.Cap
     assert "already has study.hub" in capsys.readouterr().err
 
 
+def test_a_fleet_is_invited_with_one_step_for_all_sites(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
+    names = [f"sensor{number:03}" for number in range(12)]
+    Path("rules.yaml").write_text("approve: false\nmax_seconds: 604800")
+    flags = ["--sites", "\n".join(names), "--users", "alice", "--device-file", "rules.yaml"]
+    assert main(["hub", "init", "study", *PLAIN, *flags]) == 0
+    (step,) = [line for line in capsys.readouterr().out.splitlines() if "roleml join" in line]
+    assert step.split() == "on each of 12 sites roleml join NAME.invitation --data PATH".split()
+    last = read_settings(DeviceSettings, Path("study/sensor011.invitation"))
+    assert (last.approve, last.max_seconds, last.sites) == (False, 604800, names)
+    assert last.requires.secure_sum is not None
+
+
 def test_a_file_named_init_is_the_file_of_a_hub() -> None:
     Path("init").touch()
     assert parser().parse_args(["hub", "init"]).file == Path("init")
