@@ -143,7 +143,9 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def packed(fleet: Any = None, **options: Any) -> bytes:
     experiment = experiment_of(**{"model": "mlp", "data": "t.csv", **options})
-    return Draft(experiment.path, experiment.short, from_python=True).with_fleet(fleet or {}).submission().pack()
+    return (
+        Draft(experiment.path, experiment.short, from_python=True).with_fleet(fleet or {}).submission().pack()
+    )
 
 
 def judge(package: str, run_count: int) -> list[str]:
