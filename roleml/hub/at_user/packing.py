@@ -217,7 +217,8 @@ class Draft:
         )
         if not is_generated:
             study = replace(study, actors=_actors_for_devices(study.fleet, experiment))
-        require_deliverable(study, weights)
+        with importing_from(experiment.sources):
+            require_deliverable(study, weights)
         options = short_options(study.short) or {}
         if options.get("start_from"):
             start = experiment.path.parent / Path(options["start_from"]).expanduser()

@@ -17,12 +17,14 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import CallerError
 from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
 from roleml.hub.at_site.device import Device
+from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import run_table
+from roleml.hub.common.submission import SITES_STORE_MODELS, Study
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -54,7 +56,7 @@ def write_run(trained, document=None, **fleet):
     return file
 
 
-class Study:
+class Nights:
     """Runs that train on the site `north`, which stands for a 1.0.0 site afterwards, and other sites."""
 
     def __init__(self, place, trained):
@@ -115,7 +117,7 @@ class Study:
 def study(place, trained, monkeypatch):
     for name in ("BUSY_S", "IDLE_S"):
         monkeypatch.setattr(f"roleml.hub.at_site.device.{name}", 0.03)
-    return Study(place, trained)
+    return Nights(place, trained)
 
 
 def events(record):
@@ -331,13 +333,20 @@ def test_predict_imports_no_code_that_a_delivered_model_names(trained, tmp_path,
     ("document", "fleet", "error"),
     [
         ({"statistics": {"data": "t.csv"}}, {}, "this run trains no model"),
-        ({"federated": {**TRAINING, "algorithm": "local"}}, {}, "each site gets a personal model"),
+        ({"federated": {**TRAINING, "architecture": "local"}}, {}, "each site trains alone"),
         (None, {"deliver_as": "../wear"}, "cannot name a model's folder"),
     ],
 )
 def test_a_run_that_cannot_deliver_is_rejected(trained, document, fleet, error):
     with pytest.raises((CommandError, ConfigError), match=error):
         read_submission(write_run(trained, document, **fleet))
+
+
+@pytest.mark.parametrize("fact", [{"partial": True}, {SITES_STORE_MODELS: False}])
+def test_a_run_with_personal_models_is_rejected(fact):
+    study = Study("nightly", {"fleet": {"deliver_as": "wear"}}, [], predictor=fact)
+    with pytest.raises(CommandError, match="each site gets a personal model"):
+        require_deliverable(study, ())
 
 
 def test_an_earlier_hub_is_rejected_before_any_study(trained, place, monkeypatch):
