@@ -40,6 +40,7 @@ RUNS = st.builds(
     st.just(1),
     st.just("alice"),
     NAMES,
+    st.sampled_from([{}, {"a": "a"}]),
     candidates=st.none() | st.sets(NAMES).map(sorted),
     submission_bytes=st.integers(0, 1),
 )
