@@ -79,7 +79,7 @@ class Use:
         smallest_sum = ""
         if self.is_open:
             other_sites = "the run is open: any invited site may join, also later. The hub draws each cohort"
-            smallest_sum = f"{self.smallest_sum} sites"
+            smallest_sum = f"the smallest has {self.smallest_sum} sites"
             if self.smallest_sum == 1:
                 smallest_sum = "none, so the hub sees each answer of this site"
         elif self.other_sites is not None:
@@ -104,6 +104,6 @@ class Use:
             ("reader", self.reader),
             ("columns", columns),
             ("protection", protection or "none"),
-            ("smallest sum", smallest_sum),
+            ("sums", smallest_sum),
             ("epsilon", epsilon),
         ]

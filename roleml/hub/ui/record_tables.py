@@ -146,7 +146,7 @@ def site_table(record: SiteRecord, runs: Sequence[SiteRun], *, in_full: bool = F
         is_in_focus = run.is_open or (run is runs[-1] and not one_waits)
         if not (in_full or is_in_focus):
             details = [(label, text) for label, text in details if label in _OUTCOME]
-        lines += [row, *(printable(f"    {label:<11} {text}") for label, text in details)]
+        lines += [row, *(printable(f"    {label:<12}{text}") for label, text in details)]
     return lines
 
 

@@ -45,9 +45,13 @@ def order(site, *, rests):
     ("updates", "rules", "smallest_sum"),
     [
         ([], {}, "none, so the hub sees each answer of this site"),
-        ("secure-sum", {}, "2 sites"),
-        ([{"secure-sum": {"threshold": 3}}], {}, "3 sites"),
-        ("secure-sum", {"requires": [{"secure-sum": {"sites": 4, "threshold": 3}}]}, "3 sites"),
+        ("secure-sum", {}, "the smallest has 2 sites"),
+        ([{"secure-sum": {"threshold": 3}}], {}, "the smallest has 3 sites"),
+        (
+            "secure-sum",
+            {"requires": [{"secure-sum": {"sites": 4, "threshold": 3}}]},
+            "the smallest has 3 sites",
+        ),
     ],
 )
 def test_the_owner_reads_that_a_run_is_open_and_its_smallest_sum(capsys, updates, rules, smallest_sum):
@@ -56,7 +60,7 @@ def test_the_owner_reads_that_a_run_is_open_and_its_smallest_sum(capsys, updates
     main(["runs", "north"])
     shown = re.sub(" +", " ", capsys.readouterr().out)
     assert "other sites the run is open: any invited site may join, also later" in shown
-    assert f"smallest sum {smallest_sum}\n" in shown
+    assert f"sums {smallest_sum}\n" in shown
 
 
 @pytest.mark.parametrize("floors_of", [floors_for, floors_of_sums])
