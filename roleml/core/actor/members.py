@@ -358,12 +358,16 @@ class Members:
             raise
 
     def _remove(self, handler: _Handler, instances: Iterable[RoleInstanceID]) -> None:
+        actors = set()
         with self._lock:
             for member in instances:
                 if member in handler.members:
                     handler.members.discard(member)
                     self._tell(handler, member, "left")
+                    actors.add(member.actor_name)
             self._forget_members()
+        for actor in sorted(actors):  # one that is down already causes no further news
+            self._mailbox.unwatch(actor)
 
     def _tell(
         self,

@@ -64,6 +64,15 @@ def has_personal_models(algorithm: Algorithm) -> bool:
     return algorithm.partial is True or isinstance(algorithm, Ditto)
 
 
+def needs_fixed_clients(algorithm: Algorithm) -> str:
+    """Return why an algorithm cannot work with the changing clients of an open run, or ""."""
+    if isinstance(algorithm, Scaffold):
+        return "resets its correction whenever a client leaves"
+    if has_personal_models(algorithm):
+        return "gives each site a personal model, and most sites of a fleet would have none, or an old one"
+    return ""
+
+
 def has_own_travelling(spec: Any) -> bool:
     """Tell whether the algorithm of a `spec` may send other entries in each round, without making it."""
     named = (spec.get("type") if isinstance(spec, Mapping) else spec) or "fedavg"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -21,6 +22,7 @@ from roleml.core.role.types import Message
 from roleml.library.analytics.integers import Array, unpack
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.presence import CLIENT
+from roleml.library.rounds.rotation import LARGEST_GROUP, Fleet, Rotation, RotationSizes
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline, read_steps
@@ -49,6 +51,9 @@ class TableServer(Role):
     _min_count_of_sites = 1
     #: see `rely_on_devices`
     __least, __waits_for_all = 0, False
+    #: in an open run: the source of the clients, and the sample as the disjoint groups of its secure sums
+    __rotation: Rotation | None = None
+    __groups: Sequence[Collection[RoleInstanceID]] = ()
 
     def __init__(
         self,
@@ -104,6 +109,16 @@ class TableServer(Role):
         if self.deadline_s is None:
             self.clients.expect_returns()
 
+    def draw_clients_from(self, fleet: Fleet, sizes: RotationSizes) -> Rotation:
+        """Make the next run an open one, whose clients are a sample of a fleet. A hub calls this."""
+        self.__rotation = Rotation(self, self.clients, fleet, sizes)
+        self.deadline_s = self.deadline_s or sizes.wait_s  # no particular site may hold up the run
+        return self.__rotation
+
+    def _fleet_size(self) -> int | None:
+        """Return the number of sites of which the members are a sample, or None unless the run is open."""
+        return None if self.__rotation is None else self.__rotation.fleet.size()
+
     @MemberHandler(CLIENT)
     def on_client(self, client: RoleInstanceID, change: MemberChange) -> None:
         """Leave out clients that are offline, until they are back."""
@@ -118,6 +133,9 @@ class TableServer(Role):
         try:
             self._failures.clear()
             self.clients.wait_for(self.min_clients, self.logger)
+            if self.__rotation is not None:
+                self.__rotation.begin()
+                self.__groups = ()
             self.members, self.changes = sorted(self.clients.all()), self.changes + 1
             yield
         finally:
@@ -126,7 +144,10 @@ class TableServer(Role):
     def completely(self, work: Callable[[], T]) -> T:
         """Do work whose sums all need the same clients. If one leaves, begin again without it."""
         while True:
-            members = self._available()
+            if self.__rotation is None:
+                members = self._available()
+            else:
+                members = self.__available_in_sample(self.__rotation)
             for client in sorted(set(self.members) - set(members)):
                 self.logger.warning("continuing without %s: %s", client, self._why(client))
             self.changes += members != self.members
@@ -169,12 +190,30 @@ class TableServer(Role):
         if self.__waits_for_all:
             sums.waits = True
             sums.deadline_s = self.deadline_s
+        if self.__rotation is None:
+            return self.__sum_of_group(sums, receipts, like, self.members)
+        totals = []
+        for group in self.__groups:
+            members = [client for client in self.members if client in group]
+            if members:
+                totals.append(self.__sum_of_group(sums, {each: receipts[each] for each in members}, like, members))
+        common = [name for name in totals[0] if all(name in each for each in totals)]
+        return {name: np.sum([each[name] for each in totals], axis=0) for name in common}
+
+    def __sum_of_group(
+        self,
+        sums: SecureSums,
+        receipts: Mapping[RoleInstanceID, Any],
+        like: Mapping[str, Any] | None,
+        members: Collection[RoleInstanceID],
+    ) -> dict[str, Array]:
+        """Return one secure sum, which must have all of these `members`."""
         try:
             total = sums.add_up(receipts, like=like)
         except TooFewClientsError as error:
             reasons = {**dict.fromkeys(error.lost, "it is offline"), **error.failed}
-            raise self._without(reasons or dict.fromkeys(self.members, str(error))) from error
-        if missing := set(self.members) - set(total.clients):
+            raise self._without(reasons or dict.fromkeys(members, str(error))) from error
+        if missing := set(members) - set(total.clients):
             raise self._without({client: total.failed.get(client, "it is offline") for client in missing})
         return dict(total.values)
 
@@ -229,6 +268,32 @@ class TableServer(Role):
         size, own = len(self.clients.all()), self.at_least
         own = share_of(size, own, up=True) if isinstance(own, float) else own
         return max(own, self._threshold, min(self.__least, size))
+
+    def __available_in_sample(self, rotation: Rotation) -> list[RoleInstanceID]:
+        """Return the sampled clients that still work. If that is less than half, draw a new sample.
+
+        Raises:
+            UnreachableQuorumError: too many sites always fail.
+        """
+        at_least = max(rotation.sizes.at_least, self._threshold)
+        while True:
+            sample = {client for group in self.__groups for client in group}
+            failed = {client for client in sample if self._failures[client] >= ATTEMPTS}
+            members = sorted(sample - failed - self.clients.away())
+            if len(members) >= max(min(at_least, rotation.sizes.sample), len(sample) / 2):
+                return members
+            for client in sorted(failed - self._lost):
+                rotation.record_failure(client, self._why(client))
+            rotation.record_success(members)
+            self._failures.clear()
+            rotation.begin_sample()
+            rotation.require_hope()
+            while rotation.is_paused():
+                rotation.take(0)
+                rotation.wait()
+            drawn = rotation.gather(rotation.sizes.sample, at_least)
+            count = math.ceil(len(drawn) / LARGEST_GROUP)
+            self.__groups = [frozenset(drawn[first::count]) for first in range(count)]
 
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""

@@ -20,6 +20,8 @@ from roleml.library.models.arrays import named
 from roleml.library.models.parameters import apply_change
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.participation import UnreachableQuorumError
+from roleml.library.rounds.rotation import NO_SAMPLES, Rotation
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
@@ -154,8 +156,12 @@ class BufferedServer(Coordinator):
         merged = self.surplus if this.number else 0
         draws = random.Random(f"{self.ctx.seed}/{this.number}")
         self.turns.begin_round(this)
+        rotation = self._round_runner.rotation
         while merged < wanted:
-            total = self._fill_buffer(this, buffer, concurrency, draws)
+            if rotation is None:
+                total = self._fill_buffer(this, buffer, concurrency, draws)
+            else:
+                total = self._fill_buffer_from_fleet(this, buffer, concurrency, rotation)
             this.include(total.round.record())
             if not total.count:
                 break
@@ -189,6 +195,57 @@ class BufferedServer(Coordinator):
         if total.count < self.aggregation.fewest_updates(robustly=False):
             total.discard_updates()
         return total
+
+    def _fill_buffer_from_fleet(
+        self, this: Round, size: int, concurrency: int, rotation: Rotation
+    ) -> PartialSum:
+        """Work like `_fill_buffer` in an open run, where each turn goes to a newly drawn site.
+
+        Raises:
+            UnreachableQuorumError: the round has no update, and too many sites have failed, or the run has
+                reached `max_seconds`.
+        """
+        total = self.aggregation.begin(self.model(), this.number)
+        self.turns.resume()
+        try:
+            while total.count < size:
+                rotation.require_hope()
+                chosen = self.turns.take_from(rotation, concurrency - self.turns.busy)
+                self._versions = {each: self._versions.get(each, self.version) for each in rotation.taken()}
+                self._versions |= dict.fromkeys(chosen, self.version)
+                if chosen or self.turns.busy:
+                    answer = self.turns.next(total.requests(chosen, **self.training_options(this.number)))
+                    if answer is not None:
+                        self._add_from_fleet(total, answer, this, rotation)
+                elif total.count >= self.least and not (rotation.is_paused() or rotation.count_free()):
+                    break
+                else:
+                    self._round_runner.absences.require_time_left(this.shown)
+                    rotation.wait()
+        except UnreachableQuorumError:
+            if not this.contributions:  # otherwise, the record must have the steps of this round
+                raise
+            total.discard_updates()
+        return total
+
+    def _add_from_fleet(self, total: PartialSum, answer: Answer, this: Round, rotation: Rotation) -> None:
+        """Add an answer to the buffer, and tell the rotation whether its site has failed."""
+        client = answer.client
+        record = total.round
+        record.failed.pop(client, None)  # a small fleet draws the same site again
+        record.empty.discard(client)
+        self._add_to_buffer(total, answer, this)
+        if client in record.failed or client in record.empty:
+            rotation.record_failure(client, record.failed.get(client, NO_SAMPLES))
+        elif answer.error is None:
+            rotation.record_success([client])
+
+    def _validating_clients(self) -> list[RoleInstanceID]:
+        """Return started sites without a turn, so that the validation waits for no training."""
+        rotation = self._round_runner.rotation
+        if rotation is None:
+            return []
+        return [*self.turns.without_turn(rotation.taken()), *rotation.spare()][: rotation.sizes.cohort]
 
     def _add_to_buffer(self, total: PartialSum, answer: Answer, this: Round) -> None:
         """Add an update with the weight of its staleness, or drop it if it is older than `max_staleness`."""

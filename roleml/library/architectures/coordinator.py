@@ -289,7 +289,8 @@ class Coordinator(BaseCoordinator):
     def _evaluate(self, part: str | None = None) -> dict[str, Any]:
         """Let the clients test the model. In an asynchronous run, train the next round meanwhile."""
         this = self.__current_round
-        if not self.__cancel_turns or this is None or self._progress is None:
+        is_open = self._round_runner.rotation is not None  # then idle sites test, while the others train on
+        if not self.__cancel_turns or this is None or self._progress is None or is_open:
             return super()._evaluate(part)
         if not self._trains_during_tests:
             self._cancel_open_calls()  # no further update counts, and a client cannot test while it trains
@@ -373,6 +374,8 @@ class Coordinator(BaseCoordinator):
 
     def __wait_for_any_client(self, shown_round: int) -> None:
         """Wait until a client is online. Raises UnreachableQuorumError if none is before `max_seconds`."""
+        if self._round_runner.rotation is not None:  # the round itself draws its clients
+            return
         absences = self._round_runner.absences
         wait = Deadline()
         arrivals = self.pool.arrivals

@@ -6,13 +6,14 @@ import bisect
 import random
 import time
 from collections import Counter, OrderedDict, deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.library.architectures.coordinator import Coordinator
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.rotation import Rotation
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 
@@ -88,6 +89,26 @@ class Turns:
         self._overdue.clear()
         return chosen[:count]
 
+    def take_from(self, rotation: Rotation, count: int) -> list[RoleInstanceID]:
+        """Return up to `count` clients of an open run for new turns, and release those without an open call.
+
+        A paused client stays taken, so that it is not drawn again too early.
+        """
+        self._overdue.clear()
+        self._offline &= self._pool.all()
+        ended = [client for client in self.without_turn(rotation.taken()) if client not in self._paused]
+        rotation.release(ended)
+        rotation.retire(client for client in ended if self._is_used_up(client))
+        clients = rotation.take(0 if rotation.is_paused() else count)
+        used_up = list(filter(self._is_used_up, clients))  # a restarted server may draw such a site
+        rotation.retire(used_up)
+        self._update_idle()
+        return [client for client in clients if client not in used_up]
+
+    def without_turn(self, clients: Iterable[RoleInstanceID]) -> list[RoleInstanceID]:
+        """Return those of these clients that have no open call."""
+        return [client for client in clients if client not in self._calls.pending]
+
     def next(self, messages: Mapping[RoleInstanceID, Message]) -> Answer | None:
         """Begin a turn for each message, and return the answer of the next turn that ends.
 
@@ -154,9 +175,13 @@ class Turns:
         """Return True if a client is available, has samples, and may have another turn."""
         if any(client in each for each in (self._calls.pending, self._empty, self._failed, self._paused)):
             return False
-        if self._limited and self.taken[client] >= self._round.cohort.rounds:
+        if self._is_used_up(client):
             return False
         return client in self._pool.all() and (self._waits or not self._pool.is_away(client))
+
+    def _is_used_up(self, client: RoleInstanceID) -> bool:
+        """Return True if a client has had all turns that its privacy budget allows."""
+        return self._limited and self.taken[client] >= self._round.cohort.rounds
 
     def _update_idle(self) -> None:
         """Add each changed client to the sorted list of idle ones, or remove it from that list."""

@@ -22,8 +22,10 @@ from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.metrics import Mode, mode_of
 from roleml.library.rounds.participation import require_count_or_share, why_clients_may_be_late
 from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.rotation import Rotation
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.schedules import Schedule, ScheduledNumber
+from roleml.library.rounds.selection import release_dropouts
 from roleml.library.rounds.server_downloads import downloads_for
 from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
@@ -211,10 +213,30 @@ class FLCoordinator(BaseCoordinator):
         """Run so many rounds, with the cohort size that `clients` gives for each. Return the result."""
 
         def train(progress: Progress) -> Round | str:
+            rotation = self._round_runner.rotation
+            if rotation is not None:
+                return train_open_round(rotation, progress)
             this, reason = self._new_round(progress.rounds_done, clients, rounds)
             if reason is not None:
                 return reason
             return self._train_with_meter(partial(run_round, this))
+
+        def train_open_round(rotation: Rotation, progress: Progress) -> Round | str:
+            reason = self._await_cohort(rotation, progress)
+            if reason is not None:
+                return reason
+            try:
+                this, reason = self._new_round(progress.rounds_done, clients, rounds)
+            except CallerError as error:  # the fleet has outgrown 'delta'
+                self.logger.warning("the run ends early: %s", error)
+                return str(error)
+            if reason is not None:
+                return reason
+            self._train_with_meter(partial(run_round, this))
+            release_dropouts(rotation, this)
+            rotation.record_success(this.answers)
+            rotation.release(this.late)
+            return this
 
         def run_round(this: Round) -> Round:
             self._round_runner.deadline = self.deadline  # a subclass may replace it
@@ -240,7 +262,8 @@ class FLCoordinator(BaseCoordinator):
             select = partial(runner.select, self.__roles.select, quorum)
             cohort = select()
             # The older protocol waits for all clients, so other rounds need not wait for a first contact.
-            older_protocol = self.__older_protocol_for(cohort if waits_for_all else (), len(cohort))
+            may_be_older = waits_for_all and runner.rotation is None
+            older_protocol = self.__older_protocol_for(cohort if may_be_older else (), len(cohort))
             if older_protocol is not None:
                 older_protocol.run_round(this, cohort, self._merging, runner.next_key())
                 return
@@ -250,6 +273,8 @@ class FLCoordinator(BaseCoordinator):
                 if this.failed and not waits_for_all:  # refuse the options if these clients lack `train2`
                     self.__older_protocol_for(this.failed, len(cohort))
         known = self._merging.expect(self._clients.all(), self.__unavailable_clients())
+        if runner.rotation is not None:
+            known = this.cohort.known
         self.model().set_params(total.next_model(known))
 
     def __can_share_params(self) -> bool:
@@ -276,8 +301,12 @@ class FLCoordinator(BaseCoordinator):
     def _new_round(self, number: int, clients: Schedule, rounds: int) -> tuple[Round, str | None]:
         """Prepare a round. Also return the reason if a step for updates ends the run before it."""
         busy = self._round_runner.calls.missing.keys() | self.__unavailable_clients()
+        rotation = self._round_runner.rotation
+        known = len(self._clients.all())
+        if rotation is not None:
+            known = max(rotation.fleet.size(), rotation.sizes.cohort)
         selected, wanted, known = self.__roles.preselect(
-            clients(number), len(self._clients.all()), busy, by_default=clients is self.clients
+            clients(number), known, busy, by_default=clients is self.clients
         )
         try:
             cohort, enough = self.plan(wanted, known, rounds)

@@ -39,6 +39,7 @@ from roleml.library.scoring.tally import PIXELS, Tally, check_scores
 from roleml.library.scoring.uncertainty import interval_of_accuracy, intervals_of
 from roleml.library.secure.means import means_of
 from roleml.library.secure.messages import TooFewClientsError
+from roleml.library.secure.vector import Arrays
 from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
 
@@ -141,14 +142,7 @@ class Measuring:
 
         At a hub, a sum that lacks some of `everyone` may have no scores by class: see `guarded_scores`.
         """
-        receipts: dict[str | None, dict[Any, Any]] = {}
-
-        def take(answer: Answer, part: str | None) -> None:
-            receipt = named(answer.value).get("receipt")
-            if receipt is not None:
-                receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
-
-        self._dispatch_tests(answers, take, logger)
+        receipts = self._receipts_by_part(answers, logger)
         found: dict[str, Any] = {}
         self.tests = tests = dict[str | None, dict[str, None]]()
         for part, held in receipts.items():
@@ -161,12 +155,33 @@ class Measuring:
                 logger.warning("the test of %s is not in the sum: %s", client, reason)
             self._testers -= held.keys() - set(total.clients)
             tests[part] = dict.fromkeys(map(str, total.clients))
-            values = Tally(self.scores).add_terms(total.values).explained_scores()
-            values = guarded_scores(values, part, total.clients, is_complete=self._testers >= set(everyone))
-            for name, (mean, count) in means_of(total.values).items():
-                values = {name: mean, f"{name}.count": count, **values}
-            found |= of_part(part, {CLIENTS + name: value for name, value in values.items()})
+            is_complete = self._testers >= set(everyone)
+            found |= self._scores_of_sum(total.values, part, total.clients, is_complete=is_complete)
         return found
+
+    def _receipts_by_part(
+        self, answers: Iterable[Answer], logger: logging.Logger
+    ) -> dict[str | None, dict[Any, Any]]:
+        """Return each client's receipt from its answer to `evaluate-for-sum`, by the tested data split."""
+        receipts: dict[str | None, dict[Any, Any]] = {}
+
+        def take(answer: Answer, part: str | None) -> None:
+            receipt = named(answer.value).get("receipt")
+            if receipt is not None:
+                receipts.setdefault(part, {})[answer.client] = checked_receipt(receipt)
+
+        self._dispatch_tests(answers, take, logger)
+        return receipts
+
+    def _scores_of_sum(
+        self, total: Arrays, part: str | None, clients: Collection[RoleInstanceID], *, is_complete: bool
+    ) -> dict[str, Any]:
+        """Return the metrics and scores in the secure sum of some clients' tests: see `guarded_scores`."""
+        values = Tally(self.scores).add_terms(total).explained_scores()
+        values = guarded_scores(values, part, clients, is_complete=is_complete)
+        for name, (mean, count) in means_of(total).items():
+            values = {name: mean, f"{name}.count": count, **values}
+        return of_part(part, {CLIENTS + name: value for name, value in values.items()})
 
     def _dispatch_tests(
         self, answers: Iterable[Answer], take: Callable[[Answer, str | None], None], logger: logging.Logger

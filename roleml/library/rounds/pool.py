@@ -110,6 +110,10 @@ class ClientPool(Clients):
         for listener in self._listeners:
             listener(client)
 
+    def forget_former_clients(self) -> None:
+        super().forget_former_clients()
+        self._kept_models.keep_only(self.all())
+
     def ask(
         self,
         channel: str,

@@ -69,6 +69,11 @@ class Clients:
                 self._joined_s = time.monotonic()
             self._lock.notify_all()
 
+    def forget_former_clients(self) -> None:
+        """Drop all that is known of the clients that have left. Without this, they stay among `away`."""
+        with self._lock:
+            self._away &= self.all()
+
     def wait(self, arrivals: int, timeout_s: float = LOOK_EVERY_S) -> None:
         """Wait until the counter `self.arrivals` exceeds `arrivals`, but at most `timeout_s`.
 

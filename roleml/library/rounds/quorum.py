@@ -49,6 +49,8 @@ class Quorum:
         self.late = late
         self._deadline = deadline
         self.reached = False
+        #: True if further clients can always be found, so that no round ends below `at_least`
+        self.has_reserves = False
 
     @contextmanager
     def waiting(self) -> Iterator[Quorum]:
@@ -79,7 +81,7 @@ class Quorum:
             if answer.client in this.answers:
                 self._deadline.record(answer.seconds)
             del answer
-        more = bool(selected) and this.asked.issuperset(selected)
+        more = self.has_reserves or (bool(selected) and this.asked.issuperset(selected))
         ends = len(this.answers) >= this.cohort.at_least or not (more or self.answers.missing)
         self.reached = ends and self.total.complete()
         if not ends and self.answers.pending:

@@ -29,9 +29,16 @@ from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.participation import Participation
 from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.quorum import AnswerCount, Quorum, answers_until
+from roleml.library.rounds.rotation import Rotation
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.secure_sums import SecureSums
-from roleml.library.rounds.selection import Selector, draw_up_to, select_from_groups, select_from_pool
+from roleml.library.rounds.selection import (
+    Selector,
+    draw_up_to,
+    select_from_fleet,
+    select_from_groups,
+    select_from_pool,
+)
 from roleml.library.updates.step import Cohort
 
 Group = tuple[Any, Collection[RoleInstanceID]]
@@ -99,6 +106,8 @@ class RoundRunner:
         self._cohort: list[RoleInstanceID] | None = None
         self._fastest_s = math.inf
         self.absences = Absences(self._role, self._pool)
+        self.rotation: Rotation | None = None
+        """In an open run, the source of the clients. It draws them in place of a selector."""
         self.shortfall = ""
         """Why the current round has discarded the updates of a group that was too small, or ""."""
 
@@ -178,7 +187,9 @@ class RoundRunner:
             self.aggregation.sums.waits = self.waits and total.round.enough >= total.round.cohort.wanted
         late = LateAnswers(self.calls, late_weight, self.deadline)
         self.calls = self._pool.calls(TRAIN, key=self.next_key(), waits=self.waits)
-        return Quorum(total, self._pool, self.calls, late, self.deadline)
+        quorum = Quorum(total, self._pool, self.calls, late, self.deadline)
+        quorum.has_reserves = self.rotation is not None
+        return quorum
 
     def reach_quorum(
         self,
@@ -304,6 +315,8 @@ class RoundRunner:
 
     def select(self, selector: Selector, quorum: Quorum) -> list[RoleInstanceID]:
         """Let a selector draw the clients that a quorum still needs. If none is available, wait for one."""
+        if self.rotation is not None:
+            return select_from_fleet(self.rotation, quorum, self.absences)
         self.warn_of_long_wait(quorum.total.round)
         return select_from_pool(selector, quorum, self._role.logger, self.absences, waits=self.waits)
 

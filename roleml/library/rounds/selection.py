@@ -11,6 +11,8 @@ from roleml.core.context import RoleInstanceID
 from roleml.library.rounds.absences import Absences
 from roleml.library.rounds.grouped_sums import GroupedSums
 from roleml.library.rounds.quorum import Quorum
+from roleml.library.rounds.rotation import NO_SAMPLES, Rotation
+from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 
 #: A function that draws clients. It gets the args of the service `select-client`, such as `count`.
@@ -66,6 +68,43 @@ def select_from_pool(
             absences.wait(this.shown, arrivals, this.waited_s + deadline.waited_s)
         else:
             pool.wait(arrivals)
+
+
+def select_from_fleet(rotation: Rotation, quorum: Quorum, absences: Absences) -> list[RoleInstanceID]:
+    """Return the clients that a round of an open run asks next: its cohort, and then any replacements.
+
+    If no client is left to wait for, this waits for further sites to start.
+
+    Raises:
+        UnreachableQuorumError: too many sites have failed, or the run has reached `max_seconds`.
+    """
+    this = quorum.total.round
+    quorum.answers.cancel_absent()  # a lost site may rest, which deletes its tasks
+    release_dropouts(rotation, this)
+    rotation.require_hope()
+    while True:
+        taken = rotation.taken()
+        idle = [each for each in taken if each not in this.answers and each not in quorum.answers.pending]
+        lacking = int(this.cohort.wanted) - len(this.answers) - len(idle)
+        replacements = rotation.take(min(lacking, 2 * rotation.sizes.cohort - len(taken)))
+        for client in replacements:  # a small fleet has no other sites
+            this.failed.pop(client, None)
+            this.empty.discard(client)
+            this.lost.discard(client)
+        if idle or replacements or quorum.answers.pending:
+            return sorted([*idle, *replacements])
+        absences.require_time_left(this.shown)
+        rotation.wait()
+
+
+def release_dropouts(rotation: Rotation, this: Round) -> None:
+    """Release the clients that a round has taken in vain, and count the failures among them."""
+    for client in rotation.taken():
+        if client in this.failed:
+            rotation.record_failure(client, this.failed[client])
+        elif client in this.empty:
+            rotation.record_failure(client, NO_SAMPLES)
+    rotation.release([*this.failed, *this.empty, *this.lost])
 
 
 def select_from_groups(sums: GroupedSums, quorum: Quorum, draws: random.Random) -> list[RoleInstanceID]:

@@ -85,6 +85,18 @@ class KeptModels:
     def __post_init__(self) -> None:
         self.exchange = DigestExchange(self.digests)
 
+    def keep_only(self, clients: frozenset[RoleInstanceID]) -> None:
+        """Forget all other clients. If one of them returns, it gets the whole model."""
+        names = set(map(str, clients))
+        for digests in (self.digests, self.trained):
+            for name in digests.keys() - names:
+                del digests[name]
+        for client in self.first_requests.keys() - clients:
+            del self.first_requests[client]
+        self.behind &= clients
+        self.without_changes &= clients
+        self.refusing &= clients
+
     def take_over(self, links: Iterable[Link], model_bytes: int, tested: Digests) -> None:
         """At an aggregator, record its caller's changes, and the models that clients have from its tests."""
         self.sends_changes = True

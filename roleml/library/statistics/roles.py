@@ -100,6 +100,9 @@ class StatisticsServer(TableServer):
         names: dict[RoleInstanceID, str] = {}
         with self.running():
             result = self.completely(lambda: self._study(names))
+            fleet_size = self._fleet_size()
+            if fleet_size is not None:
+                return {"statistics": {**result, "absent": [], "sampled_from": fleet_size}}
             absent = sorted(self.clients.all().difference(self.members))
             return {"statistics": {**result, "absent": [names.get(each, each.actor_name) for each in absent]}}
 

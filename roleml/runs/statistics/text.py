@@ -85,6 +85,11 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def notes(study: Mapping[str, Any]) -> Iterator[str]:
     """Yield the caveats of federated statistics as sentences: absent clients, hidden groups, and noise."""
+    if "sampled_from" in study:
+        yield (
+            f"These figures are of a sample: {len(study['clients']):,} of {study['sampled_from']:,} sites. "
+            "Sites that are often online are more likely to be in it."
+        )
     if study["absent"]:
         yield f"Not in these figures, since they did not answer: {', '.join(study['absent'])}."
     if study["min_count"] > 1:
