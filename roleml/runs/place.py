@@ -15,6 +15,8 @@ SITE_CHECKSUMS = "data_checksums"
 SITE_DATA_SETS = "data_sets"
 #: the key for the fate of each site that has failed or left, in words; only a downloaded run has it
 FAILED_SITES = "failed_sites"
+#: the key for the counts of an open run's sites: see `FleetSummary`
+FLEET_COUNTS = "fleet_counts"
 #: Only local runs have the first setting, and the second has an effect only at a hub.
 _PLACE_DEPENDENT_KEYS = (DATA_CHECKSUM, "fleet")
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, PREFIXES, part_of, plain_name
 from roleml.runs.notes import Line
 from roleml.runs.reading.contributions import describe_imbalance
-from roleml.runs.reading.result import Cost, RunResult
+from roleml.runs.reading.result import Cost, FleetSummary, RunResult
 from roleml.runs.reading.scores import Basis, Score, Scores
 from roleml.shared.printable import printable
 from roleml.shared.units import counted, duration, size
@@ -58,10 +58,23 @@ def caveat_lines(result: RunResult) -> list[Line]:
 
 
 def participation_lines(result: RunResult) -> Iterator[Line]:
-    """Yield a line if some clients have no update in the model, or if a few dominate."""
+    """Yield an open run's numbers of sites, and a line if some clients have no update, or a few dominate."""
+    if result.fleet is not None and result.fleet.trained:
+        yield from fleet_lines(result.fleet)
     imbalance = describe_imbalance(result.contributions)
     if imbalance:
         yield "took part", "since the checkpoint, " * result.starts_from_checkpoint + imbalance
+
+
+def fleet_lines(fleet: FleetSummary) -> Iterator[Line]:
+    """Yield how many sites of an open run have fitted, trained and tested, and why others were absent."""
+    text = f"{fleet.fitting:,} fitted the run, {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
+    if fleet.tested:
+        text += f" (sample_size {fleet.sample_size:,})"
+    yield "sites", f"{text}; those that are often online weigh more"
+    if fleet.absent:
+        by_count = sorted(fleet.absent.items(), key=lambda item: -item[1])
+        yield "absent", "at the end, " + "; ".join(f"{reason}: {count:,}" for reason, count in by_count)
 
 
 def cost_lines(cost: Cost | None) -> Iterator[Line]:
@@ -127,8 +140,8 @@ def _describe_headline(result: RunResult) -> str:
     if basis is None:
         return f"not tested, with {model}"
     # programs search the output of `roleml submit` for names such as `test_loss`
-    prefix = PREFIXES.get(basis.part or "", "") if result.sites else ""
-    scores = format_scores(result.scores.on(basis), prefix, intervals=bool(result.sites or result.by_client))
+    prefix = PREFIXES.get(basis.part or "", "") if result.is_of_sites else ""
+    scores = format_scores(result.scores.on(basis), prefix, intervals=result.is_of_sites or bool(result.by_client))
     if result.by_client:
         return scores
     return f"{scores} {_describe_basis(result, basis)}, with {model}"
@@ -136,7 +149,7 @@ def _describe_headline(result: RunResult) -> str:
 
 def _describe_basis(result: RunResult, basis: Basis) -> str:
     """Return words for the data of some scores, such as "on the clients' test parts"."""
-    if result.sites and (basis.place == "clients" or not result.server_has_data):
+    if result.is_of_sites and (basis.place == "clients" or not result.server_has_data):
         return f"on the sites' {basis.part} parts" if basis.part else "as the sites have reported"
     if basis.place == "server":
         return f"on the {basis.part or 'test'} part"

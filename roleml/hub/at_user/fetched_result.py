@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from roleml.hub.at_user.downloads import without_round
 from roleml.hub.common.status_text import describe_classes, plain_error
@@ -15,6 +15,7 @@ from roleml.runs.reading.result import Site
 from roleml.runs.report.result import result_of
 from roleml.runs.result_lines import caveat_lines, cost_lines, participation_lines, score_lines
 from roleml.shared.collections.nested import value_at
+from roleml.shared.units import counted, some_of
 
 #: the sites' warnings about their data, such as the notes on leaks, that stand below a result
 _MOST_OF_DATA = 10
@@ -32,6 +33,8 @@ def summary_lines(run: Run) -> Iterator[Line]:
     if model == "trees" and result.classes and not result.by_client:  # no study has printed their classes
         yield "note", describe_classes(result.classes)
     yield from data_set_lines(result.sites)
+    if result.fleet is not None and result.fleet.data_sets:
+        yield "data", _describe_data_sets(result.fleet.data_sets)
     yield from cost_lines(result.cost)
     yield from (("warning", text) for text in _warnings(run) if not _repeats_failure(text, result.sites))
 
@@ -75,6 +78,14 @@ def data_set_lines(sites: Iterable[Site]) -> Iterator[Line]:
             text += f", but {site.failure}"
         yield label, f"{site.name} {text}"
         label = ""
+
+
+def _describe_data_sets(sites_by_name: Mapping[str, int]) -> str:
+    """Say how many sites of an open run have read the data set of each name."""
+    texts = []
+    for name, count in sorted(sites_by_name.items(), key=lambda item: -item[1]):
+        texts.append(f"{counted(count, 'site')} used {'the default data set' if name == ANY else repr(name)}")
+    return some_of(texts)
 
 
 def _warnings(run: Run) -> list[str]:

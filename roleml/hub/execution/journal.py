@@ -106,6 +106,20 @@ class Journal(Role):
     @Service(expand=True)
     def omits_rows(self, _: RoleInstanceID) -> bool | None:
         """Return whether `min_count` has left out rows of rare classes, or None if that is a secret."""
+        return self._omits_rows()
+
+    @Service(expand=True)
+    def facts(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Return the answers of the services above in one, for an open run."""
+        return {
+            "checksum": self._checksum(),
+            "data_sets": self._data_sets,
+            "warnings": self._warnings(),
+            "caveats": [caveat.to_plain() for caveat in self._caveats()],
+            "omits_rows": self._omits_rows(),
+        }
+
+    def _omits_rows(self) -> bool | None:
         return has_effect(CaveatKind.RARE_ROWS_LEFT_OUT) if self._tells_omissions else None
 
     @Service(expand=True)
@@ -180,11 +194,18 @@ def earlier_actors(asker: Role, actors: Collection[str]) -> tuple[set[str], set[
 
 def warnings_so_far(asker: Role, actors: Iterable[str]) -> list[LogLine]:
     """Ask the journals of these actors for their warnings, and return these as lines of a log."""
-    return [
-        LogLine(time.time(), actor, "WARNING", str(logger_name), str(text))
-        for actor, warnings in _ask_journals(asker, actors, "warnings", dict).items()
-        for text, logger_name in warnings.items()
-    ]
+    answers = _ask_journals(asker, actors, "warnings", dict)
+    return [line for actor, warnings in answers.items() for line in warning_lines(actor, warnings)]
+
+
+def warning_lines(actor: str, warnings: Mapping[str, str]) -> list[LogLine]:
+    """Convert the warnings of an actor's journal to lines of a log."""
+    return [LogLine(time.time(), actor, "WARNING", str(name), str(text)) for text, name in warnings.items()]
+
+
+def facts_of(asker: Role, actors: Iterable[str]) -> dict[str, dict[str, Any]]:
+    """Ask the journals of these actors for all their facts. Absent sites have none."""
+    return _ask_journals(asker, actors, "facts", dict)
 
 
 def _ask_journals(asker: Role, actors: Iterable[str], service: str, expected: type[T]) -> dict[str, T]:

@@ -13,10 +13,10 @@ from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
-from roleml.runs.place import AT_HUB, FAILED_SITES, SITE_CHECKSUMS, SITE_DATA_SETS
+from roleml.runs.place import AT_HUB, FAILED_SITES, FLEET_COUNTS, SITE_CHECKSUMS, SITE_DATA_SETS
 from roleml.runs.privacy import guarantee_in
 from roleml.runs.reading.digest import Digest
-from roleml.runs.reading.result import Cost, Privacy, RunResult, Site
+from roleml.runs.reading.result import Cost, FleetSummary, Privacy, RunResult, Site
 from roleml.runs.reading.scores import Scores
 from roleml.runs.run import BEST_SO_FAR, Run
 from roleml.shared.collections.nested import mapping_at, value_at
@@ -81,6 +81,26 @@ class Interpretation:
             or bool(self._option("script")),
             server_has_data=any(value_at(role, "impl", "dataset") for role in self._leading_roles()),
             personal_round=personal_round,
+            fleet=self._fleet(returned),
+        )
+
+    def _fleet(self, returned: Mapping[str, Any]) -> FleetSummary | None:
+        counts = mapping_at(self.run.details, FLEET_COUNTS)
+        if not counts:
+            return None
+        trained = len(self.digest.contributions)
+        testers = [
+            int(count)
+            for name, count in returned.items()
+            if name.startswith(f"{CLIENTS}test_") and name.endswith(".count")
+        ]
+        return FleetSummary(
+            fitting=max(counts["fitting"], trained),  # some may have been removed from the hub
+            trained=trained,
+            tested=max(testers, default=0),
+            sample_size=counts["sample_size"],
+            absent=counts["absent"],
+            data_sets=counts.get("data_sets", {}),
         )
 
     def _algorithm(self) -> str | None:
@@ -115,6 +135,9 @@ class Interpretation:
         return [mapping_at(roles, self.digest.role) for roles in actors.values()]
 
     def _chosen_round(self, returned: Mapping[str, Any]) -> int | None:
+        has_metric = any(value_at(role, "options", "metric") for role in self._leading_roles())
+        if FLEET_COUNTS in self.run.details and not has_metric:
+            return None
         step = self.digest.tested.get(CHOSEN_STEP)
         if isinstance(step, int):
             return step
@@ -136,13 +159,15 @@ class Interpretation:
         values: dict[str, Any] = {}
         if last is not None and chosen_round in (None, last.number):
             values.update(last.metrics)
-        if chosen_round is not None:
+        if chosen_round is not None or FLEET_COUNTS in self.run.details:
             values.update(self.digest.tested)
             values.update({name: value for name, value in returned.items() if name in self.digest.names})
         return {name: value for name, value in values.items() if name not in (*NOT_SCORES, CHOSEN_STEP)}
 
     def _clients(self) -> list[str]:
         """Return the actors of all clients. A handwritten configuration tells only those that were asked."""
+        if FLEET_COUNTS in self.run.details:  # most sites of an open run are never drawn
+            return sorted(self.digest.contributions)
         if OPTIONS not in self.run.details:
             return sorted({share.source.actor_name for share in self.digest.shares if share.asked})
         if self._site_by_actor:

@@ -55,6 +55,23 @@ class Site:
 
 
 @dataclass(frozen=True)
+class FleetSummary:
+    """The numbers of sites of an open run."""
+
+    #: the sites that fitted the run at its end
+    fitting: int
+    #: the sites that have an update in the model, and those in its final test
+    trained: int
+    tested: int
+    #: the most sites that the final test or the statistics would have used
+    sample_size: int
+    #: the fitting sites that could not take part at the end, by reason
+    absent: Mapping[str, int]
+    #: the number of sites that have read the data set of each name
+    data_sets: Mapping[str, int]
+
+
+@dataclass(frozen=True)
 class RunResult:
     """The result of a run. Clients have the names that the user knows."""
 
@@ -87,3 +104,10 @@ class RunResult:
     server_has_data: bool
     #: the last round, if the clients' test has used their personal models of that round
     personal_round: int | None = None
+    #: only for an open run, which has counts in place of `sites`
+    fleet: FleetSummary | None = None
+
+    @property
+    def is_of_sites(self) -> bool:
+        """True if real sites have made the run, and False for a simulation."""
+        return bool(self.sites) or self.fleet is not None

@@ -181,6 +181,8 @@ def _logged_work_html(run: Run) -> str:
 
 def _participation_html(run: Run) -> str:
     """Render the table of each role's working time, selected rounds and missed rounds, or "" if empty."""
+    if run.result.fleet is not None:  # the sites of an open run log no work
+        return ""
     ranks = {actor: rank for rank, actor in enumerate(slowest_first(run))}
     coordinators = {period.source for period in run.account.rounds}  # they log rounds, and not their work
     shares = [share for share in run.shares() if str(share.source) not in coordinators]

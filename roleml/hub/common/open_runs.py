@@ -1,0 +1,162 @@
+"""The runs that can be open, and the reasons against all others. Nothing that a run names is imported."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from roleml.library.conductor.clients import ClientNames
+from roleml.library.conductor.fleet import FleetOptions
+from roleml.names import SHORT_NAMES, released_name
+from roleml.runs.settings import settings as values_in
+from roleml.shared.collections.nested import mapping_at, value_at
+
+if TYPE_CHECKING:
+    from roleml.hub.common.submission import Study
+
+#: the same as `LARGEST_GROUP` of the rotation, which a hub's own process does not import
+LARGEST_SUM = 64
+
+_ASYNC_SERVER = "roleml.library.architectures.asynchronous.BufferedServer"
+#: the servers that ask a sample of the sites for sums
+_SAMPLING_SERVERS = ("statistics-server", "roleml.hub.execution.format_survey.FormatCollector")
+_NEEDS_ALL_SITES = "needs the same sites from start to end"
+_PERSONAL = "gives each site a personal model, and most sites of a fleet would have none, or an old one"
+_ALGORITHMS = {
+    "scaffold": "resets its correction whenever a client leaves",
+    "fedbn": _PERSONAL,
+    "ditto": _PERSONAL,
+}
+_CHOOSES_A_ROUND = (
+    "compares rounds, but other sites validate each round, and the server has no validation set of its "
+    "own. The result is the last model"
+)
+#: the options of a training or of its coordinator that an open run cannot honour
+_REFUSED = {
+    "metric": _CHOOSES_A_ROUND,
+    "patience": _CHOOSES_A_ROUND,
+    "wait_for_lost": "waits for particular sites",
+    "min_clients": "waits for particular sites",
+    "late_weight": "needs a late site in the next round, when it rests",
+    "baselines": "lets each site train alone, and so needs all of them",
+    "script": "keeps its state in a process, which ends whenever its site rests",
+    "test_only": "tests a model on all sites, and not on a sample",
+}
+
+
+def objection_to_options(options: Mapping[str, Any], *, server_validates: bool = False) -> str:
+    """Return why a training with these options of `federated.train` cannot be open, or "".
+
+    `server_validates` says that the server has a validation set, on which it can compare rounds.
+    """
+    return _first_sentence(_objections_to_options(options, server_validates))
+
+
+def objection_to_study(study: Study) -> str:
+    """Return why a submitted run cannot have the options for open runs in its section `fleet`, or ""."""
+    if study.fleet.open:
+        return _first_sentence(_objections_to_study(study))
+    if value_at(study.config, "fleet", "sample_size") is not None:
+        return "'sample_size' is only for open runs; remove it from 'fleet', or add 'open: true'"
+    return ""
+
+
+def cohort_size(study: Study) -> int:
+    """Return the number of sites that train at the same time in an open run, or the fewest for statistics."""
+    options = mapping_at(_coordinator(study), "options")
+    size = value_at(options, "fedbuff", "concurrency") or options.get("per_round") or options.get("clients")
+    return int(size or study.fleet.at_least or 1)
+
+
+def _first_sentence(objections: Iterator[str]) -> str:
+    objection = next(objections, "")
+    return objection and f"this run cannot be open: {objection}"
+
+
+def _objections_to_options(options: Mapping[str, Any], server_validates: bool) -> Iterator[str]:
+    architecture = _type_of(options.get("architecture")) or "server"
+    if options.get("model") == "trees":
+        yield f"boosting trees {_NEEDS_ALL_SITES}; train another 'model', such as mlp"
+    if architecture not in ("server", "async", "fedbuff"):
+        yield f"the architecture {architecture} {_NEEDS_ALL_SITES}; use server or async"
+    for name, reason in _REFUSED.items():
+        if options.get(name) and not (server_validates and reason is _CHOOSES_A_ROUND):
+            yield f"{name!r} {reason}; remove it"
+    per_round = options.get("per_round")
+    if per_round is None:
+        yield "'per_round' is missing; write the number of sites that train in a round, such as 10"
+    if type(per_round) is not int:
+        yield f"'per_round' is {per_round}, but the fleet has no fixed size; write one number of sites"
+    algorithm = _type_of(options.get("algorithm"))
+    if algorithm in _ALGORITHMS:
+        yield f"the algorithm {algorithm} {_ALGORITHMS[algorithm]}; use fedavg, fedprox or fedadam"
+    if options.get("sampling") == "poisson":
+        yield "Poisson sampling claims privacy that sites which come and go do not have; remove 'sampling'"
+
+
+def _objections_to_study(study: Study) -> Iterator[str]:
+    roles = mapping_at(study.config, "roles")
+    has_usual_actors = roles.keys() == {ClientNames.ALL, "server"}
+    if study.actors:
+        yield "it names its clients' actors; use the section 'federated', in which each site is a client"
+    if not has_usual_actors or mapping_at(roles, ClientNames.ALL).keys() != {"trainer"}:
+        yield "its sites need one role 'trainer' below one server; use the architecture server or async"
+    if ClientNames.COUNT in study.texts:
+        yield (
+            "the penalty of a linear model needs the number of clients, which changes; use SGDClassifier, "
+            "SGDRegressor or mlp"
+        )
+    if any(text.startswith((f"{ClientNames.ALL}#", f"{ClientNames.ALL}@")) for text in study.texts):
+        yield "it divides its sites into fixed groups; use the architecture server or async"
+    coordinator = _coordinator(study)
+    if not any(_has_class(coordinator, name) for name in _SAMPLING_SERVERS):
+        yield from _objections_to_server(mapping_at(roles, "server"))
+    yield from _objections_to_sample(study.fleet, coordinator)
+
+
+def _objections_to_server(roles: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the objections to the roles of a training's server, in the words of `federated.train`."""
+    coordinator = roles.get("coordinator")
+    options = dict(mapping_at(coordinator, "options"))
+    if _has_class(coordinator, "coordinator"):
+        options["per_round"] = options.get("clients", 1)
+        for name, cls in (("client-selector", "random-selector"), ("configurator", "configurator")):
+            if not _has_class(roles.get(name), cls):
+                yield f"the rotation draws its cohorts, and all of them train; remove your own {name!r}"
+    elif not _has_class(coordinator, _ASYNC_SERVER):
+        yield f"its coordinator {_NEEDS_ALL_SITES}; use the architecture server or async"
+    has_validation_set = value_at(coordinator, "impl", "dataset_validation") is not None
+    is_metric_of_clients = str(options.get("metric")).startswith("clients.")
+    yield from _objections_to_options(options, has_validation_set and not is_metric_of_clients)
+    if options.get("target") is not None and not has_validation_set:
+        yield f"'target' {_CHOOSES_A_ROUND}; remove it"
+
+
+def _objections_to_sample(fleet: FleetOptions, coordinator: Any) -> Iterator[str]:
+    """Yield the reasons why a sample's secure sums could not keep the threshold and the sites' rules."""
+    steps = list(values_in({"updates": value_at(coordinator, "options", "updates")}))
+    if not any("secure-sum" in (each.value, *each.path) for each in steps):
+        return
+    thresholds = [each.value for each in steps if each.path[-2:] == ("secure-sum", "threshold")]
+    threshold = max((each for each in thresholds if isinstance(each, int)), default=2)
+    if threshold > LARGEST_SUM:
+        yield f"its sums over samples have at most {LARGEST_SUM} sites; lower the 'threshold' of secure-sum"
+    smallest = max(threshold, min(fleet.at_least or 1, LARGEST_SUM))
+    if fleet.sample_size < smallest:
+        yield f"'sample_size' is {fleet.sample_size}, and its secure sums need {smallest} sites; raise it"
+
+
+def _coordinator(study: Study) -> Any:
+    return value_at(study.config, "roles", "server", "coordinator")
+
+
+def _has_class(role: Any, name: str) -> bool:
+    """Return True if a role's configuration names this class, by its short, current or released name."""
+    written = str(role.get("class") if isinstance(role, Mapping) else role)
+    return released_name(SHORT_NAMES.get(written, written)) == released_name(SHORT_NAMES.get(name, name))
+
+
+def _type_of(option: Any) -> str:
+    """Return the name in an option such as `algorithm`, in lower case and without its module."""
+    name = value_at(option, "type") or option or ""
+    return str(name).rpartition(".")[2].lower()

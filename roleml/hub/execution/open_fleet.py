@@ -1,0 +1,78 @@
+"""The fleet of an open run, as its server sees it: the hub tells who is available, and starts whom it wants."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from roleml.core.role.base import Role
+from roleml.hub.common.availability import Availability
+from roleml.hub.common.open_runs import cohort_size
+from roleml.hub.common.submission import Study
+from roleml.library.analytics.server import TableServer
+from roleml.library.caveats import SiteAbsence
+from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.rotation import Rotation, RotationSizes
+
+#: The hub's news about the fleet are read at most once in this time.
+FRESH_S = 0.25
+#: the reason for the sites that the server has stopped drawing
+EXCLUDED = "failed or did not start, three times in a row"
+
+
+class OpenFleet:
+    """The `Fleet` of a server at a hub.
+
+    Args:
+        folder: the folder of the server's part, which has the `Availability`.
+        activate: passes the sites that should have a process on to the hub.
+    """
+
+    def __init__(self, folder: Path, activate: Callable[[list[str]], object]) -> None:
+        #: is called with sites that have worked for the run, before their processes end
+        self.on_rest: Callable[[Collection[str]], object] = lambda _: None
+        self._folder = folder
+        self._activate = activate
+        self._availability = Availability()
+        self._read_at_s: float | None = None
+
+    def rotation_of(self, server: Role, study: Study) -> Rotation:
+        """Let the role that leads a run draw its clients from this fleet."""
+        if not isinstance(server, BaseCoordinator | TableServer):
+            raise TypeError(f"{type(server).__name__} cannot lead an open run; remove 'open' from 'fleet'")
+        wish = study.fleet
+        cohort = cohort_size(study)
+        sizes = RotationSizes(cohort, max(cohort, wish.at_least or 1), wish.sample_size, wish.wait_s)
+        return server.draw_clients_from(self, sizes)
+
+    def available(self) -> Sequence[str]:
+        return self._current().sites
+
+    def size(self) -> int:
+        return self._current().fitting
+
+    def has_undecided(self) -> bool:
+        return bool(self._current().absent.get(SiteAbsence.UNDECIDED.value))
+
+    def set_active(self, sites: Collection[str]) -> None:
+        self._activate(sorted(sites))
+
+    def before_rest(self, sites: Collection[str]) -> None:
+        self.on_rest(sites)
+
+    def describe(self, excluded: Mapping[str, str]) -> dict[str, Any]:
+        """Return the number of fitting sites, and of those that cannot take part for each reason."""
+        absent = dict(self._current().absent)
+        count = len(excluded.keys() & self.available())  # the hub has counted the others
+        if count:
+            absent[EXCLUDED] = count
+        return {"fitting": self.size(), "absent": absent}
+
+    def _current(self) -> Availability:
+        now_s = time.monotonic()
+        if self._read_at_s is None or now_s - self._read_at_s >= FRESH_S:
+            self._availability = Availability.read(self._folder)
+            self._read_at_s = now_s
+        return self._availability

@@ -1,0 +1,90 @@
+"""The server's side of an open run. It has no fixed sites, so it records counts where others have names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from roleml.core.logs import logged_warnings
+from roleml.experiments.commands import conduct, conductor_of
+from roleml.experiments.experiment import CONDUCTOR
+from roleml.hub.common.submission import Study
+from roleml.hub.execution.fleet_facts import FleetFacts
+from roleml.hub.execution.open_fleet import OpenFleet
+from roleml.hub.execution.server import HURRIED_S, Server
+from roleml.hub.execution.supervisor import Job
+from roleml.hub.site_rules.caveats import rare_value_caveats, trained_row_caveats
+from roleml.library.caveats import Caveat
+from roleml.library.recorder.logs import LogLine
+from roleml.library.recorder.recording import Recording
+from roleml.library.rounds.rotation import Rotation
+from roleml.runs.place import FLEET_COUNTS
+from roleml.runs.reading.reader import Reader
+
+#: the file in the folder of the server's part with its `FleetFacts`
+FACTS = "site-facts.jsonl"
+
+
+class OpenServer(Server):
+    """A `Server` whose coordinator draws its sites. The recorder follows only the hub's own actors.
+
+    `activate` passes the sites that should have a process on to the hub.
+    """
+
+    def __init__(self, study: Study, job: Job, part: Path, activate: Callable[[list[str]], object]) -> None:
+        without_sites = replace(job, assignment=replace(job.assignment, hosts={}))
+        super().__init__(study, without_sites, part / "code")
+        self._part = part
+        self._fleet = OpenFleet(part, activate)
+        self._rotation: Rotation
+        self._facts: FleetFacts
+        self._recording: Recording | None = None
+
+    def _prepare_roles(self) -> None:
+        conductor = conductor_of(self._actors[CONDUCTOR])
+        self._facts = FleetFacts(self._part / FACTS, conductor, self._log_warnings)
+        self._fleet.on_rest = self._facts.collect
+        self._rotation = self._fleet.rotation_of(self._actors["server"].roles["coordinator"], self._study)
+        self._record_counts()
+
+    def _log_warnings(self, lines: Sequence[LogLine]) -> None:
+        if self._recording is not None:
+            self._recording.catch_up_logs(lines)
+
+    def conduct(self, recording: Recording, configs: Mapping[str, Any]) -> None:
+        self._recording = recording
+        conductor = conductor_of(self._actors[CONDUCTOR])
+        roles = sum(len(config["roles"]) for config in configs.values()) - 1  # without the Conductor
+        recording.follow(configs, HURRIED_S)
+        outcome = conduct(self._experiment, conductor, roles)
+        self._rotation.finish()
+        reports = self._finish_recording(recording, conductor, configs, HURRIED_S)
+        self._set_outcome(outcome, reports, len(configs), logged_warnings.texts())
+
+    def participation(self) -> dict[str, Any]:
+        """Return no names, since most sites of a fleet have no update in the model."""
+        return {}
+
+    def _store_caveats(self, result: object) -> None:
+        self._record_counts()
+        super()._store_caveats(result)
+
+    def _caveats_of_sites(self, result: object, *, may_have_classes: bool) -> list[Caveat]:
+        study = self._study
+        min_counts = self._assignment.min_counts
+        caveats = [*self._facts.caveats_about_data(study, result), *trained_row_caveats(study, {})]
+        if min_counts and may_have_classes:
+            trained = Reader(self._folder).read().digest.contributions
+            caveats += self._facts.caveats_about_rare_rows(study, trained)
+        return caveats + [replace(each, sites=()) for each in rare_value_caveats(study, min_counts)]
+
+    def _record_counts(self) -> None:
+        """Store the present numbers of the fleet's sites with the run."""
+        self._run.details[FLEET_COUNTS] = {
+            **self._fleet.describe(self._rotation.excluded),
+            "sample_size": self._rotation.sizes.sample,
+            "data_sets": self._facts.count_data_sets(),
+        }
+        self._run.save()
