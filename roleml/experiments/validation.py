@@ -20,6 +20,8 @@ from roleml.experiments.short_form.choices.options import form_of
 from roleml.experiments.short_form.earlier.stored_decisions import StoredDecisions
 from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced
+from roleml.shared.collections.nested import value_at
+from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
     from roleml.experiments.short_form.looking.plan import Plan
@@ -197,6 +199,15 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
     return experiment.as_validated(
         replace(description, needs_stored_streams=sample.needs_stored_streams, draws_without_workers=draws)
     )
+
+
+def require_closed(experiment: Experiment) -> None:
+    """Raise CommandError if an experiment that is about to be simulated is an open run."""
+    if value_at(experiment.config, "fleet", "open"):
+        raise CommandError(
+            "an open run draws its sites at a hub, and a simulation has none; use 'roleml submit', or remove "
+            "'open' from 'fleet'. To simulate clients that come and go, use 'per_round' and 'devices'"
+        )
 
 
 def require_valid(experiment: Experiment, output: Path | None = None) -> Experiment:

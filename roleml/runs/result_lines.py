@@ -68,7 +68,9 @@ def participation_lines(result: RunResult) -> Iterator[Line]:
 
 def fleet_lines(fleet: FleetSummary) -> Iterator[Line]:
     """Yield how many sites of an open run have fitted, trained and tested, and why others were absent."""
-    text = f"{fleet.fitting:,} fitted the run, {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
+    text = (
+        f"{fleet.fitting:,} fitted the run, {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
+    )
     if fleet.tested:
         text += f" (sample_size {fleet.sample_size:,})"
     yield "sites", f"{text}; those that are often online weigh more"
@@ -141,7 +143,9 @@ def _describe_headline(result: RunResult) -> str:
         return f"not tested, with {model}"
     # programs search the output of `roleml submit` for names such as `test_loss`
     prefix = PREFIXES.get(basis.part or "", "") if result.is_of_sites else ""
-    scores = format_scores(result.scores.on(basis), prefix, intervals=result.is_of_sites or bool(result.by_client))
+    scores = format_scores(
+        result.scores.on(basis), prefix, intervals=result.is_of_sites or bool(result.by_client)
+    )
     if result.by_client:
         return scores
     return f"{scores} {_describe_basis(result, basis)}, with {model}"

@@ -14,6 +14,7 @@ from roleml.experiments.lifecycle import as_run
 from roleml.experiments.notebook import in_notebook, progress_in_notebook
 from roleml.experiments.outcome import Outcome, total
 from roleml.experiments.unfinished import RunEndedError
+from roleml.experiments.validation import require_closed
 from roleml.library.recorder.progress import OnProgress
 from roleml.library.recorder.record import Record
 from roleml.library.recorder.recording import Unrecorded, recorded
@@ -72,6 +73,7 @@ def run(
     """
     if workers is not None:
         experiment = experiment.changed(workers=workers)
+    require_closed(experiment)
     require_process_support(experiment)
     require_clock(experiment, broker)
     simulate = partial(

@@ -8,6 +8,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.outcome import Outcome
+from roleml.experiments.validation import require_closed
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run
@@ -45,6 +46,7 @@ class FrontEnd(ABC, Generic[S]):
 
     def simulate(self, experiment: Experiment) -> tuple[S, Outcome]:
         """Validate an experiment, show its setup, run it, and write its report."""
+        require_closed(experiment)
         with starting_workers_early(experiment):
             summaries = self.validate(experiment)
             experiment = summaries.experiment

@@ -46,6 +46,7 @@ def needed_features(
         "named parameters": any(map(_has_optimizer_with_names, models)),
         "validate_every": any("validate_every" in options_of(role) for role in roles),
         "scores of images": _sums_scores_of_images(roles),
+        "open runs": bool(value_at(config, "fleet", "open")),
         "by_age": any(class_of(role) == PEER and options_of(role).get("by_age") for role in roles),
         "local layers": any(
             _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles

@@ -16,13 +16,14 @@ from roleml.core.builders.value_types import without_empty
 from roleml.experiments.experiment import Experiment
 from roleml.experiments.keys import configures_actors, with_all_defaults, with_old_stack_key
 from roleml.experiments.saved_model import describe_model
-from roleml.experiments.short_form.choices.options import STUDY, check_options, form_of, is_short
+from roleml.experiments.short_form.choices.options import FEDERATED, STUDY, check_options, form_of, is_short
 from roleml.experiments.short_form.earlier.recorded_options import short_options
 from roleml.hub.at_user.attachments import Attachments, module_files
 from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
+from roleml.hub.common.open_runs import objection_to_options, objection_to_run
 from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.hub.site_rules.proposal import class_of, options_of, roles_in
 from roleml.library.conductor.fleet import FLEET, FleetOptions
@@ -104,7 +105,10 @@ class Draft:
         for section in (written, fleet):
             FLEET.check(section, ("fleet",), problems)
         problems.raise_if_any()
-        return replace(self, config={**self.config, "fleet": {**written, **fleet}})
+        merged = {**written, **fleet}
+        if not merged.get("open"):  # earlier hubs do not know the key
+            merged.pop("open", None)
+        return replace(self, config={**self.config, "fleet": merged})
 
     @property
     def fleet(self) -> FleetOptions:
@@ -160,6 +164,9 @@ class Draft:
             return self.pack(experiment, is_generated=False)
         from roleml.hub.at_user.short_form import compile_for_sites  # needs NumPy
 
+        if self.fleet.open and FEDERATED in self.config:
+            has_own_roles = "roles" in self.config or bool(self.role_settings)  # `pack` looks at those
+            _refuse(objection_to_options(self.options, server_validates=has_own_roles))
         document = {**self.config, form_of(self.config).name: self.options}
         written = Experiment(file, document, self.marks)
         experiment, script = compile_for_sites(written, self.role_settings, self.sample, self.surveyed)
@@ -228,6 +235,7 @@ class Draft:
                 short=without_parent_folders(study.short, start),
                 earlier_checksums=earlier_checksums(start, options),
             )
+        _refuse(objection_to_run(study.config, study.fleet, study.actors))
         submission = Submission.of(study, self.key_file, weights)
         submission.check_size()
         return submission
@@ -258,6 +266,12 @@ class Draft:
             files[SCRIPT_FILE] = script.read_bytes()
             files |= module_files(imports_of(str(script)), [str(script.parent)], from_python=self.from_python)
         return module_files(names, folders, from_python=self.from_python) | files, arrays
+
+
+def _refuse(objection: str) -> None:
+    """Raise CommandError, unless the objection is empty."""
+    if objection:
+        raise CommandError(objection)
 
 
 def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any]) -> None:

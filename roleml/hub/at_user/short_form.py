@@ -6,6 +6,7 @@ import logging
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,14 +20,17 @@ from roleml.experiments.short_form.looking.batch_format import adapt_data_to_mod
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.sample_look import format_of_sample, format_of_stored_model
 from roleml.experiments.short_form.looking.tested_model import tested_model
-from roleml.experiments.short_form.prepare import prepare
+from roleml.experiments.short_form.prepare import Prepared, prepare
 from roleml.experiments.validation import validate_for_devices
 from roleml.hub.at_user.schema_study import OWN_SCHEMA, secure_sum_threshold
 from roleml.hub.common.submission import CLIENTS, DATA, SCRIPT, NoSampleError
+from roleml.library.algorithms.registry import needs_fixed_clients
 from roleml.library.data.common.options import DIVISION
 from roleml.library.data.data import Data
 from roleml.library.data.tables.formats import FORMATS
+from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
+from roleml.shared.collections.nested import mapping_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
 from roleml.shared.named import Named
@@ -80,6 +84,8 @@ def compile_for_sites(
         sample_format=sample_format,
         same_run_as=plan,
     )
+    if fleet.get("open"):
+        prepared = _for_open_run(prepared)
     experiment = written.expanded_to(prepared)
     for actor in experiment.config["roles"]:
         if actor != CLIENTS and actor.startswith("client"):
@@ -90,6 +96,24 @@ def compile_for_sites(
     if script and os.path.isfile(script):
         return experiment, Path(script)
     return experiment, None
+
+
+def _for_open_run(prepared: Prepared) -> Prepared:
+    """Return a run that no metric of the clients chooses a round for, since other sites validate each one.
+
+    Raises:
+        CommandError: the algorithm needs the same clients in all rounds.
+    """
+    choices = prepared.plan.choices
+    reason = needs_fixed_clients(choices.algorithm) if choices else ""
+    if reason:
+        raise CommandError(f"this run cannot be open: its algorithm {reason}; use fedavg, fedprox or fedadam")
+    path = ("roles", "server", "coordinator", "options")
+    options = dict(mapping_at(prepared.config, *path))
+    if "metric" in prepared.plan.given or not str(options.get("metric")).startswith("clients."):
+        return prepared
+    del options["metric"]
+    return replace(prepared, config=dict(replaced(prepared.config, path, options)))
 
 
 def simulation_only_note(form: Record, options: Mapping[str, Any]) -> str:

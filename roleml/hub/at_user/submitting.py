@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -47,7 +47,9 @@ from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
+from roleml.runs.settings import settings as values_in
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -109,6 +111,9 @@ class Preparation:
 
     def complete(self, client: HubClient) -> Submission | None:
         """Return the submission, after a study or survey if it needs one. Return None if that run fails."""
+        if self._draft.fleet.open:
+            with suppress(MsgConnectionError):  # the server checks it, too
+                self._check_delta(client)
         with suppress(MsgConnectionError):  # the broker stores the run for an offline hub
             self._check_downloads(client)
             self._check_delivery(client)
@@ -117,6 +122,24 @@ class Preparation:
             with suppress(MsgConnectionError):
                 self._add_caveats_for_earlier_hub(client, submission)
         return submission
+
+    def _check_delta(self, client: HubClient) -> None:
+        """Raise CommandError if the `delta` of client-level DP is too large for the fleet of an open run."""
+        training = self._submission or self._preview
+        if training is None:
+            return
+        updates = value_at(training.study.config, "roles", "server", "coordinator", "options", "updates")
+        deltas = [each.value for each in values_in({"": updates}) if each.path[-2:] == ("noise", "delta")]
+        if not deltas:
+            return
+        hub = self.overview(client)
+        sites = len(_matching_sites(hub, self._draft))
+        sites += len(match_actors(hub.invited, self._draft.fleet.devices))
+        if max(deltas) * sites >= 1:
+            raise CommandError(
+                f"'delta' is {max(deltas):g}, which may give away one of the {sites:,} sites that can join "
+                f"this run; write {0.01 / sites:.0e} or less"
+            )
 
     def _check_downloads(self, client: HubClient) -> None:
         """Raise CommandError if the run has the option `downloads`, and the hub is too old for it."""
@@ -195,12 +218,12 @@ class Preparation:
         training = self._submission or self._preview
         refusal = client.get_refusal(training) if training else ""
         if refusal:
-            if draft.key_file is None:
+            if draft.key_file is None and "needs a later RoleML" not in refusal:
                 refusal += "; to sign it, add " + ("sign=KEY_FILE" if draft.from_python else "--sign KEY")
             raise CommandError(f"the hub would refuse the training, so no site was asked: {refusal}")
         sites = _matching_sites(self.overview(client), draft)
         obstacles_by_site = expected_obstacles(draft, sites)
-        obstacles = [f"{site}: {text}" for site, texts in obstacles_by_site.items() for text in texts]
+        obstacles = _obstacle_lines(obstacles_by_site, are_counted=draft.fleet.open)
         needed = max(draft.fleet.at_least or 1, secure_sum_threshold(draft.options))
         if obstacles and len(sites) - len(obstacles_by_site) < min(needed, len(sites)):
             heading = "too many sites would refuse the training, so none was asked"
@@ -288,6 +311,8 @@ class Preparation:
             raise CommandError(f"run {number} is not a study; for a new one, write --study without a number")
         schema = schema_from_study(statistics.study, draft.options, self._notes)
         sites = ", ".join(statistics.study["clients"])
+        if "sampled_from" in statistics.study:
+            sites = f"{len(statistics.study['clients']):,} of {statistics.study['sampled_from']:,} sites"
         inputs = ", ".join(column["name"] for column in schema["inputs"])
         self._say(f"the study of {sites} gives the inputs {inputs}{to_reuse}")
         if schema["task"] == "classification" and not draft.options.get("classes"):
@@ -317,6 +342,17 @@ def _submission_unless_no_sample(draft: Draft) -> Submission | None:
         if not isinstance(error.__cause__, NoSampleError):
             raise
         return None
+
+
+def _obstacle_lines(obstacles_by_site: Mapping[str, Sequence[str]], *, are_counted: bool) -> list[str]:
+    """Return a line for each obstacle of each site. If they `are_counted`, sites share their equal lines."""
+    pairs = [(site, text) for site, texts in obstacles_by_site.items() for text in texts]
+    if not are_counted:
+        return [f"{site}: {text}" for site, text in pairs]
+    sites_by_text: dict[str, list[str]] = {}
+    for site, text in pairs:
+        sites_by_text.setdefault(text, []).append(site)
+    return [f"{abbreviate_names(sites)}: {text}" for text, sites in sites_by_text.items()]
 
 
 def _queue_first_run(client: HubClient, submission: Submission) -> int:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
 
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.names import SHORT_NAMES, released_name
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import mapping_at, value_at
-
-if TYPE_CHECKING:
-    from roleml.hub.common.submission import Study
 
 #: the same as `LARGEST_GROUP` of the rotation, which a hub's own process does not import
 LARGEST_SUM = 64
@@ -52,20 +49,23 @@ def objection_to_options(options: Mapping[str, Any], *, server_validates: bool =
     return _first_sentence(_objections_to_options(options, server_validates))
 
 
-def objection_to_study(study: Study) -> str:
-    """Return why a submitted run cannot have the options for open runs in its section `fleet`, or ""."""
-    if study.fleet.open:
-        return _first_sentence(_objections_to_study(study))
-    if value_at(study.config, "fleet", "sample_size") is not None:
+def objection_to_run(config: Mapping[str, Any], fleet: FleetOptions, actors: Collection[str]) -> str:
+    """Return why a run cannot have the options for open runs in its section `fleet`, or "".
+
+    The arguments are those of its `Study`.
+    """
+    if fleet.open:
+        return _first_sentence(_objections_to_run(config, fleet, actors))
+    if value_at(config, "fleet", "sample_size") is not None:
         return "'sample_size' is only for open runs; remove it from 'fleet', or add 'open: true'"
     return ""
 
 
-def cohort_size(study: Study) -> int:
-    """Return the number of sites that train at the same time in an open run, or the fewest for statistics."""
-    options = mapping_at(_coordinator(study), "options")
+def cohort_size(config: Mapping[str, Any]) -> int | None:
+    """Return the number of sites that train at the same time in an open run, or None for statistics."""
+    options = mapping_at(_coordinator(config), "options")
     size = value_at(options, "fedbuff", "concurrency") or options.get("per_round") or options.get("clients")
-    return int(size or study.fleet.at_least or 1)
+    return None if size is None else int(size)
 
 
 def _first_sentence(objections: Iterator[str]) -> str:
@@ -77,7 +77,7 @@ def _objections_to_options(options: Mapping[str, Any], server_validates: bool) -
     architecture = _type_of(options.get("architecture")) or "server"
     if options.get("model") == "trees":
         yield f"boosting trees {_NEEDS_ALL_SITES}; train another 'model', such as mlp"
-    if architecture not in ("server", "async", "fedbuff"):
+    if architecture not in ("server", "async"):
         yield f"the architecture {architecture} {_NEEDS_ALL_SITES}; use server or async"
     for name, reason in _REFUSED.items():
         if options.get(name) and not (server_validates and reason is _CHOOSES_A_ROUND):
@@ -94,24 +94,27 @@ def _objections_to_options(options: Mapping[str, Any], server_validates: bool) -
         yield "Poisson sampling claims privacy that sites which come and go do not have; remove 'sampling'"
 
 
-def _objections_to_study(study: Study) -> Iterator[str]:
-    roles = mapping_at(study.config, "roles")
+def _objections_to_run(
+    config: Mapping[str, Any], fleet: FleetOptions, actors: Collection[str]
+) -> Iterator[str]:
+    roles = mapping_at(config, "roles")
+    texts = {each.value for each in values_in(config) if isinstance(each.value, str)}
     has_usual_actors = roles.keys() == {ClientNames.ALL, "server"}
-    if study.actors:
+    if actors:
         yield "it names its clients' actors; use the section 'federated', in which each site is a client"
     if not has_usual_actors or mapping_at(roles, ClientNames.ALL).keys() != {"trainer"}:
         yield "its sites need one role 'trainer' below one server; use the architecture server or async"
-    if ClientNames.COUNT in study.texts:
+    if ClientNames.COUNT in texts:
         yield (
             "the penalty of a linear model needs the number of clients, which changes; use SGDClassifier, "
             "SGDRegressor or mlp"
         )
-    if any(text.startswith((f"{ClientNames.ALL}#", f"{ClientNames.ALL}@")) for text in study.texts):
+    if any(text.startswith((f"{ClientNames.ALL}#", f"{ClientNames.ALL}@")) for text in texts):
         yield "it divides its sites into fixed groups; use the architecture server or async"
-    coordinator = _coordinator(study)
+    coordinator = _coordinator(config)
     if not any(_has_class(coordinator, name) for name in _SAMPLING_SERVERS):
         yield from _objections_to_server(mapping_at(roles, "server"))
-    yield from _objections_to_sample(study.fleet, coordinator)
+    yield from _objections_to_sample(fleet, coordinator)
 
 
 def _objections_to_server(roles: Mapping[str, Any]) -> Iterator[str]:
@@ -119,7 +122,7 @@ def _objections_to_server(roles: Mapping[str, Any]) -> Iterator[str]:
     coordinator = roles.get("coordinator")
     options = dict(mapping_at(coordinator, "options"))
     if _has_class(coordinator, "coordinator"):
-        options["per_round"] = options.get("clients", 1)
+        options["per_round"] = options.get("clients")
         for name, cls in (("client-selector", "random-selector"), ("configurator", "configurator")):
             if not _has_class(roles.get(name), cls):
                 yield f"the rotation draws its cohorts, and all of them train; remove your own {name!r}"
@@ -146,8 +149,8 @@ def _objections_to_sample(fleet: FleetOptions, coordinator: Any) -> Iterator[str
         yield f"'sample_size' is {fleet.sample_size}, and its secure sums need {smallest} sites; raise it"
 
 
-def _coordinator(study: Study) -> Any:
-    return value_at(study.config, "roles", "server", "coordinator")
+def _coordinator(config: Mapping[str, Any]) -> Any:
+    return value_at(config, "roles", "server", "coordinator")
 
 
 def _has_class(role: Any, name: str) -> bool:

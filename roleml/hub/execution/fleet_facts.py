@@ -60,7 +60,9 @@ class FleetFacts:
         new_lines = []
         with self._lock, open_to_append(self._file) as file:
             for site, facts in facts_by_site.items():
-                stored = {name: facts.get(name) for name in ("checksum", "data_sets", "omits_rows", "caveats")}
+                stored = {
+                    name: facts.get(name) for name in ("checksum", "data_sets", "omits_rows", "caveats")
+                }
                 file.write(json.dumps({"site": site, **stored}, default=str) + "\n")
                 for line in warning_lines(site, mapping_at(facts, "warnings")):
                     if line.text not in self._warnings and len(self._warnings) < MOST_WARNINGS:

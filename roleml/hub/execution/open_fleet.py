@@ -1,4 +1,4 @@
-"""The fleet of an open run, as its server sees it: the hub tells who is available, and starts whom it wants."""
+"""The fleet of an open run for its server: the hub tells who is available, and starts the drawn sites."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class OpenFleet:
         if not isinstance(server, BaseCoordinator | TableServer):
             raise TypeError(f"{type(server).__name__} cannot lead an open run; remove 'open' from 'fleet'")
         wish = study.fleet
-        cohort = cohort_size(study)
+        cohort = cohort_size(study.config) or wish.at_least or 1
         sizes = RotationSizes(cohort, max(cohort, wish.at_least or 1), wish.sample_size, wish.wait_s)
         return server.draw_clients_from(self, sizes)
 

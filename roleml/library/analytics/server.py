@@ -196,7 +196,9 @@ class TableServer(Role):
         for group in self.__groups:
             members = [client for client in self.members if client in group]
             if members:
-                totals.append(self.__sum_of_group(sums, {each: receipts[each] for each in members}, like, members))
+                totals.append(
+                    self.__sum_of_group(sums, {each: receipts[each] for each in members}, like, members)
+                )
         common = [name for name in totals[0] if all(name in each for each in totals)]
         return {name: np.sum([each[name] for each in totals], axis=0) for name in common}
 
