@@ -78,7 +78,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
     """
     from roleml.hub.at_user.own_transfers import showing_upload
     from roleml.hub.at_user.shown_notes import ShownNotes
-    from roleml.hub.common.status_text import state_and_refusals
+    from roleml.hub.common.status_text import describe_fleet, state_and_refusals
 
     notes = ShownNotes(say)
     complete = _prepare_submission(arguments, notes)
@@ -98,7 +98,7 @@ def run_submit(arguments: argparse.Namespace) -> int:
                 return _watch_until_result(client, number)
             view = client.wait(number, lambda view: not view.undecided, ANSWER_S)
     state, *refusals = state_and_refusals(view)
-    say(f"run {number} {state}", *refusals)
+    say(f"run {number} {state}", *filter(None, [describe_fleet(view)]), *refusals)
     return 1 if view.state in ("refused", "failed") else 0
 
 

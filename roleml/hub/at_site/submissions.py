@@ -54,6 +54,10 @@ class Submissions:
                     self._complete[keys[run.token]] = moved_to_disk(packed)
         return {token: self._complete[key] for token, key in keys.items() if key in self._complete}
 
+    def has_part(self, run: Assignment) -> bool:
+        """Tell whether this site has a folder for a run, which may hold checkpoints."""
+        return self._folder is not None and (self._folder / "parts" / run.token).exists()
+
     def _read_stored(self, run: Assignment) -> bytes | None:
         """Return the submission that this site had for a run before its restart, if it is intact."""
         if self._folder is None or not run.digest or run.digest in self._partial:

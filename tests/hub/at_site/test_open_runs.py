@@ -97,6 +97,17 @@ def test_one_approval_covers_all_admissions_and_the_run_begins_with_the_first():
     assert [line.event for line in site.record.lines()] == ["asked", "approved", "began"]
 
 
+@pytest.mark.parametrize("has_folder", [False, True])
+def test_the_download_of_a_resting_run_holds_up_other_runs_only_to_save_its_checkpoints(has_folder):
+    site = test_owner.Site()
+    site.packed["1"] = None
+    site.runs["1"] = replace(RESTING, token="1")
+    if has_folder:
+        Path("north/parts/1").mkdir(parents=True)
+    site.check_in()
+    assert site.supervisor.want.called != has_folder
+
+
 def test_the_owner_is_warned_that_an_open_run_has_other_sites_than_an_earlier_one(capsys):
     site = test_owner.Site(approve=True)
     site.offer(network_run())
