@@ -80,6 +80,20 @@ def replace_secret(file: str | os.PathLike[str], content: bytes) -> None:
         draft.write_bytes(content)
 
 
+def create_secret(file: Path, content: bytes) -> None:
+    """Write a whole file that only its owner can read, unless it exists. Of two writers, the first wins."""
+    draft = file.with_name(f".new{urandom(4).hex()}-{file.name}")
+    replace_secret(draft, content)
+    try:
+        os.link(draft, file)
+    except OSError:  # it exists, or the file system has no links
+        if not file.exists():
+            draft.replace(file)
+    finally:
+        draft.unlink(missing_ok=True)
+    sync_folder(file.parent)
+
+
 def sync_folder(folder: Path) -> None:
     """Force the names in a folder to the disk, so that a power cut does not undo a new file."""
     with suppress(OSError):  # not every system can open a folder

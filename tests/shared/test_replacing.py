@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from roleml.shared.replacing import replace_text, replacing
+from roleml.shared.replacing import create_secret, replace_text, replacing
 
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), ValueError("no"), KeyboardInterrupt()])
@@ -119,3 +119,15 @@ def test_a_redirected_stream_stays_connected_to_its_file(tmp_path: Path, folder:
         replace_text(tmp_path / "link" if linked else stream, "text")
         log.seek(0)  # on macOS, the stream shares this position
         assert log.read() == "text"
+
+
+@pytest.mark.parametrize("has_links", [True, False])
+def test_the_first_secret_stays(tmp_path, monkeypatch, has_links):
+    if not has_links:
+        monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EPERM, "no links")))
+    file = tmp_path / "ann.key"
+    create_secret(file, b"first")
+    create_secret(file, b"second")
+    assert file.read_bytes() == b"first"
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert list(tmp_path.iterdir()) == [file]
