@@ -189,7 +189,7 @@ class Sites:
         folder = self.folder / str(settings.name) / "parts" / run.token
         results = self._seen.folder if settings.name == HUB else folder / "results"
         for each in (folder, results):
-            each.mkdir(parents=True)
+            each.mkdir(parents=True, exist_ok=True)
         (folder / SUBMISSION).write_bytes(submission.pack())
         os.environ[BROKER] = f"embedded://{run.token}"
         started = threading.Event()

@@ -128,9 +128,10 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
     ),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
+    ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"whole answers", "deliver_as"}
+UNRELEASED: set[str] = {"whole answers", "deliver_as", "open runs"}
 
 
 @pytest.fixture(autouse=True)

@@ -72,7 +72,8 @@ class RunCopy:
             run.state = _STATES[view.state]
             run.reason = "\n".join([*state_and_refusals(view), *view.warnings])
             run.save()
-        if RUN in self._copied and view.state == "finished" and (view.failures or view.refusals):
+        names_failures = view.fleet is None and (view.failures or view.refusals)  # an open run counts them
+        if RUN in self._copied and view.state == "finished" and names_failures:
             run = Run.read(self.folder)
             run.details[FAILED_SITES] = _describe_failures(view)
             run.save()

@@ -147,7 +147,11 @@ class Draft:
 
     def as_study(self, options: Mapping[str, Any]) -> Draft:
         """Return the draft of a section `statistics` with these options, for the same sites."""
-        config = {STUDY.name: options, "fleet": self.fleet_of_first_run}
+        fleet = self.fleet_of_first_run
+        per_round = self.options.get("per_round")
+        if self.fleet.open and isinstance(per_round, int):  # its sums must suit the sites' rules, too
+            fleet["at_least"] = max(per_round, self.fleet.at_least or 1)
+        config = {STUDY.name: options, "fleet": fleet}
         file = self.file.with_stem(f"{self.file.stem}-schema")
         return replace(self, file=file, config=config, marks=None, settings={})
 

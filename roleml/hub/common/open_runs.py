@@ -111,6 +111,8 @@ def _objections_to_run(
         )
     if any(text.startswith((f"{ClientNames.ALL}#", f"{ClientNames.ALL}@")) for text in texts):
         yield "it divides its sites into fixed groups; use the architecture server or async"
+    if ClientNames.ALL in str(value_at(config, "relationship_rules", ClientNames.ALL)):
+        yield "its sites can know only the server, and not each other; remove their 'relationship_rules'"
     coordinator = _coordinator(config)
     if not any(_has_class(coordinator, name) for name in _SAMPLING_SERVERS):
         yield from _objections_to_server(mapping_at(roles, "server"))

@@ -22,9 +22,12 @@ from roleml.library.recorder.recording import Recording
 from roleml.library.rounds.rotation import Rotation
 from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.reader import Reader
+from roleml.shared.units import counted
 
 #: the file in the folder of the server's part with its `FleetFacts`
 FACTS = "site-facts.jsonl"
+#: the most warnings in the outcome; each failing site causes one
+MOST_WARNINGS = 10
 
 
 class OpenServer(Server):
@@ -61,7 +64,7 @@ class OpenServer(Server):
         outcome = conduct(self._experiment, conductor, roles)
         self._rotation.finish()
         reports = self._finish_recording(recording, conductor, configs, HURRIED_S)
-        self._set_outcome(outcome, reports, len(configs), logged_warnings.texts())
+        self._set_outcome(outcome, reports, len(configs), _abridged(logged_warnings.texts()))
 
     def participation(self) -> dict[str, Any]:
         """Return no names, since most sites of a fleet have no update in the model."""
@@ -88,3 +91,12 @@ class OpenServer(Server):
             "data_sets": self._facts.count_data_sets(),
         }
         self._run.save()
+
+
+def _abridged(warnings: list[str]) -> list[str]:
+    """Return the first and the last warnings, and count the others. The last may say why a run ended."""
+    if len(warnings) <= MOST_WARNINGS:
+        return warnings
+    half = MOST_WARNINGS // 2
+    omitted = f"the run's log has {counted(len(warnings) - 2 * half, 'further warning')}: roleml logs"
+    return [*warnings[:half], *warnings[-half:], omitted]

@@ -42,6 +42,15 @@ class _Incomplete(Exception):
     """A client is missing in a sum, which therefore does not fit the sums before it."""
 
 
+def _equal_groups(clients: Sequence[RoleInstanceID], at_least: int) -> list[frozenset[RoleInstanceID]]:
+    """Divide clients into the fewest groups for secure sums. Leave some out, if groups would be too small."""
+    count = math.ceil(len(clients) / LARGEST_GROUP)
+    if count > 1 and len(clients) // count < at_least <= LARGEST_GROUP:
+        count -= 1
+        clients = clients[: count * LARGEST_GROUP]
+    return [frozenset(clients[first::count]) for first in range(count)]
+
+
 class TableServer(Role):
     """The base class of roles that calculate with sums over the members of the relationship `client`."""
 
@@ -277,12 +286,12 @@ class TableServer(Role):
         Raises:
             UnreachableQuorumError: too many sites always fail.
         """
-        at_least = max(rotation.sizes.at_least, self._threshold)
+        at_least = min(max(rotation.sizes.at_least, self._threshold), rotation.sizes.sample)
         while True:
             sample = {client for group in self.__groups for client in group}
             failed = {client for client in sample if self._failures[client] >= ATTEMPTS}
             members = sorted(sample - failed - self.clients.away())
-            if len(members) >= max(min(at_least, rotation.sizes.sample), len(sample) / 2):
+            if len(members) >= max(min(at_least, LARGEST_GROUP), len(sample) / 2):
                 return members
             for client in sorted(failed - self._lost):
                 rotation.record_failure(client, self._why(client))
@@ -293,9 +302,7 @@ class TableServer(Role):
             while rotation.is_paused():
                 rotation.take(0)
                 rotation.wait()
-            drawn = rotation.gather(rotation.sizes.sample, at_least)
-            count = math.ceil(len(drawn) / LARGEST_GROUP)
-            self.__groups = [frozenset(drawn[first::count]) for first in range(count)]
+            self.__groups = _equal_groups(rotation.gather(rotation.sizes.sample, at_least), at_least)
 
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""

@@ -127,10 +127,8 @@ class _Sample:
         remaining = min(rotation.sizes.sample - self.counted, self._asks_left)
         if not rotation.fleet.has_undecided():
             remaining = min(remaining, rotation.count_free())
-        if remaining >= 2 * self._usual_size:
+        if remaining >= 2 * self._usual_size or remaining > LARGEST_GROUP:
             return self._usual_size
-        if remaining > LARGEST_GROUP:
-            return max(remaining // 2, self._smallest_size)
         return remaining
 
     def _ask_group(self, size: int, at_least: int) -> list[Answer]:

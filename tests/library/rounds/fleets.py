@@ -124,7 +124,9 @@ class TestFleet:
 
     # the server
 
-    def serve(self, coordinator, cohort, *, roles=None, seed=0, at_least=None, sample=100, wait_s=300, **actor):
+    def serve(
+        self, coordinator, cohort, *, roles=None, seed=0, at_least=None, sample=100, wait_s=300, **actor
+    ):
         self.probe = Probe()
         roles = {**(roles or {}), "coordinator": coordinator, "probe": self.probe}
         self.server = self.actors.make("server", roles, seed=seed, **actor)

@@ -122,7 +122,7 @@ def test_a_site_that_comes_later_trains(fleet_of):
     fleet = fleet_of(3, online=2).with_rounds(2, 12)
     fleet.on_round = lambda number: number == 2 and fleet.online.append(site(2))
     fleet.run()
-    assert site(2) not in sum(fleet.cohorts[:2], [])
+    assert fleet.cohorts[:2] == [fleet.names[:2]] * 2
     assert fleet.trainings[site(2)]
 
 

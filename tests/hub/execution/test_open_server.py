@@ -1,0 +1,154 @@
+"""Open runs from the submission to the summary, with the real server and sites as threads."""
+
+from __future__ import annotations
+
+import json
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from roleml.hub.at_user.fetched_result import summary_lines
+from roleml.hub.at_user.schema_study import schema_from_study
+from roleml.hub.at_user.shown_notes import ShownNotes
+from roleml.hub.common.messages import ANY_SITE
+from roleml.hub.common.submission import Study
+from roleml.hub.execution.fleet_facts import MOST_WARNINGS, FleetFacts
+from roleml.hub.execution.open_server import _abridged
+from roleml.library.caveats import CaveatKind
+from roleml.runs.report.page import write_page
+from roleml.runs.result_lines import as_table
+from tests.hub.open_sites import NAMES, OpenSites, rows_of
+from tests.hub.sites import schema
+
+LINEAR = {"model": "torch.nn.Linear", "model_args": {"in_features": 1, "out_features": 2}}
+
+
+def training(**options):
+    return {"federated": {"data": "patients", "model": "mlp", "schema": schema(), "per_round": 2, **options}}
+
+
+def cohorts_of(run):
+    rounds = [entry.participants for entry in run.entries if entry.participants]
+    return [[client.actor_name for client in cohort] for cohort in rounds]
+
+
+def test_the_recorded_cohorts_give_the_weights_in_a_plain_loop(tmp_path, monkeypatch):
+    options = training(**LINEAR, rounds=6, lr=0.5, batch_size=200, validation=0, test=0)
+    run, seen = OpenSites(tmp_path, monkeypatch, keys=False).run_open(options)
+    cohorts = cohorts_of(run)
+    assert [len(cohort) for cohort in cohorts] == [2] * 6
+
+    weights = next(
+        each.payloads["update"] for each in seen.asked if "update" in getattr(each, "payloads", ())
+    )
+    for cohort in cohorts:
+        sizes = [len(rows_of(name)[0]) for name in cohort]
+        trained = []
+        for name in cohort:
+            ages, labels = rows_of(name)
+            model = torch.nn.Linear(1, 2)
+            model.load_state_dict(weights)
+            inputs = torch.tensor((ages[:, None] - 60) / 17, dtype=torch.float32)
+            torch.nn.functional.cross_entropy(model(inputs), torch.tensor(labels).long()).backward()
+            trained.append({key: each.detach() - 0.5 * each.grad for key, each in model.named_parameters()})
+        weights = {
+            key: sum(size * each[key] for size, each in zip(sizes, trained, strict=True)) / sum(sizes)
+            for key in weights
+        }
+    torch.testing.assert_close(load_file(run.folder / "model.safetensors"), weights)
+    assert run.result.fleet.trained == len({name for cohort in cohorts for name in cohort})
+    assert run.result.fleet.tested == 0
+
+
+def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkeypatch):
+    sites = OpenSites(tmp_path, monkeypatch, keys=True)
+    described, _ = sites.run_open(
+        {"statistics": {"data": "patients", "target": "readmitted", "updates": "secure-sum"}}, sample_size=3
+    )
+    study = described.statistics.study
+    ages = np.concatenate([rows_of(name)[0] for name in study["clients"]])
+    assert study["columns"]["age"]["all"]["mean"] == pytest.approx(ages.mean())
+    assert "These figures are of a sample: 3 of 8 sites" in repr(described.statistics)
+
+    found = schema_from_study(study, {"target": "readmitted"}, ShownNotes(print))
+    options = training(schema=found, rounds=2, updates="secure-sum", scores=["f1"], algorithm="fedadam")
+    run, _ = sites.run_open(
+        options,
+        sample_size=5,
+        absent={"offline": 990, "RoleML older than 1.1.0": 2},
+        min_counts={ANY_SITE: 2},
+    )
+    by_class = [
+        name for entry in run.entries for name in entry.values if name.endswith(("_f1", "_confusion"))
+    ]
+    assert sorted(by_class) == ["clients.test_confusion", "clients.test_f1"]
+    assert sum("clients.val_loss" in entry.values for entry in run.entries) == 2
+    assert run.result.chosen_round is None
+    assert not run.gaps
+
+    summary = " ".join(as_table(summary_lines(run)).split())
+    assert "on the sites' test parts, with the last model" in summary
+    assert "1,000 fitted the run, 4 trained, and 5 tested the model (sample_size 5)" in summary
+    assert "those that are often online weigh more" in summary
+    assert "offline: 990; RoleML older than 1.1.0: 2" in summary
+    assert "sites used 'patients'" in summary
+    assert "the rule 'min_count' of some sites" in summary
+    assert not {caveat.kind for caveat in run.caveats} & {
+        CaveatKind.SITES_NOT_TESTED,
+        CaveatKind.PARTIAL_SUMS_HIDDEN,
+    }
+    assert "1,000 fitted the run" in write_page(run).read_text(encoding="utf-8")
+    assert not any(name in (run.folder / "run.json").read_text(encoding="utf-8") for name in NAMES)
+
+
+def test_async_with_record_level_dp_gets_no_scores(tmp_path, monkeypatch):
+    options = training(**LINEAR, rounds=3, architecture="async", epsilon=8, of="records")
+    run, seen = OpenSites(tmp_path, monkeypatch, keys=False).run_open(options)
+    assert sum(run.result.contributions.values()) == 6
+    assert 0 < run.result.privacy.epsilon <= 8
+    assert run.result.fleet.tested == 0
+    assert not any("clients." in name for entry in run.entries for name in entry.values)
+    assert not any(each.get("metrics") for each in seen.sent if isinstance(each, dict))
+
+
+def test_compressed_changes_reach_sites_that_have_rested_and_changed_their_data(tmp_path, monkeypatch):
+    sites = OpenSites(tmp_path, monkeypatch, keys=False)
+
+    def add_a_row(name):
+        with (tmp_path / f"{name}.csv").open("a") as file:
+            file.write("88,yes\n")
+
+    sites.on_rest = add_a_row
+    run, _ = sites.run_open(training(rounds=5, updates="small", downloads="small"))
+    assert not any("downloads" in text for text in run.warnings)
+    assert sum(run.result.contributions.values()) == 10
+    assert run.result.fleet.tested == 8
+    assert run.result.scores.headline.main["accuracy"].value > 0.7
+    (caveat,) = [each for each in run.caveats if each.kind is CaveatKind.MAY_TEST_ON_TRAINED_ROWS]
+    assert caveat.sites
+    assert set(caveat.sites) <= run.result.contributions.keys()
+
+
+def test_the_facts_of_a_thousand_sites_stay_readable_and_outlast_the_server(tmp_path):
+    logged = []
+    facts = FleetFacts(tmp_path / "facts.jsonl", None, logged.extend)
+    told = {"kind": CaveatKind.FIRST_ITEMS_TESTED.value}
+    for number in range(1000):
+        warnings = {"the same everywhere": "roleml.data", f"only at {number}": "roleml.data"}
+        facts.add({f"pi{number}": {"data_sets": ["readings"], "caveats": [told], "warnings": warnings}})
+    assert len(logged) == len({line.text for line in logged}) == MOST_WARNINGS
+    with (tmp_path / "facts.jsonl").open("a") as file:
+        file.write(json.dumps({"site": "killed"})[:9])
+
+    restarted = FleetFacts(tmp_path / "facts.jsonl", None, logged.extend)
+    assert restarted.count_data_sets() == {"readings": 1000}
+    (caveat,) = restarted.caveats_about_data(Study("run", {"roles": {}}, []), None)
+    assert len(caveat.sites) == 1000
+
+
+def test_the_outcome_keeps_the_first_and_the_last_warnings():
+    abridged = _abridged([f"warning {number}" for number in range(100)])
+    assert (abridged[0], abridged[-2]) == ("warning 0", "warning 99")
+    assert abridged[-1] == "the run's log has 90 further warnings: roleml logs"
