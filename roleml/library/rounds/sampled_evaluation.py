@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any
 
+import numpy as np
+
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.library.models.arrays import named
@@ -81,7 +83,7 @@ class SampledEvaluation(Evaluation):
         if not totals:
             return {}
         common = [name for name in totals[0] if all(name in each for each in totals)]
-        overall = {name: sum(each[name] for each in totals) for name in common}
+        overall = {name: np.sum([each[name] for each in totals], axis=0) for name in common}
         return self._scores_of_sum(overall, "test", testers, is_complete=True)
 
 
