@@ -69,12 +69,12 @@ class Deliveries:
             self._added[ticket.number] = f"the model cannot be delivered: {reason}"
             shutil.rmtree(folder, ignore_errors=True)
 
-    def advance(self, is_user: Callable[[str], bool], *, has_news: bool) -> bool:
+    def advance(self, is_user: Callable[[str], bool], *, has_new_settings: bool) -> bool:
         """Offer the added models, withdraw outdated ones, and update `Ticket.delivery`.
 
-        `has_news` is that of the schedule. Return True if any offer or ticket has changed.
+        New settings may have removed users or sites. Return True if any offer or ticket has changed.
         """
-        if not (has_news or self._added or self._has_receipts):
+        if not (has_new_settings or self._added or self._has_receipts):
             return False
         has_changed = bool(self._added)
         self._has_new_offers |= has_changed
@@ -134,7 +134,7 @@ class Deliveries:
     def record_receipts(self, name: str, told: CheckIn) -> None:
         """Take the receipts in a site's check-in, and end its turn unless it still downloads."""
         for delivery in self._offered:
-            if delivery.is_for(name, told) and delivery.record_receipt(name, told):
+            if delivery.record_receipt(name, told):
                 self._unwritten.add(delivery.offer.number)
                 self._has_receipts = True
         if not any(receipt.state == FETCHING for receipt in (told.receipts or {}).values()):

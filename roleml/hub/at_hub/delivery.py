@@ -129,7 +129,9 @@ class Delivery:
         return has_same_sites and has_same_name and other.offer.age_order > self.offer.age_order
 
     def record_receipt(self, name: str, told: CheckIn) -> bool:
-        """Keep the receipt in a site's check-in. Return True if it is new."""
+        """Keep the receipt in a site's check-in. Return True if the site counts differently now."""
+        if not self.is_for(name, told):
+            return self.receipts.pop(name, None) is not None
         receipt = _UNABLE if told.receipts is None else told.receipts.get(self.offer.key)
         if receipt is None or receipt == self.receipts.get(name):
             return False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-#: So many sites download at the same time, each with one piece under way.
+#: The most sites that download at the same time, each with one piece under way.
 MOST_TURNS = 32
 #: A site that asks for no piece for this long loses its turn.
 STALLED_S = 60.0

@@ -181,7 +181,7 @@ class Hub(Role, Runnable):
                 if not self._is_connected():
                     schedule.excuse_users(time.time())
                 has_news |= schedule.advance(time.time())
-                has_news |= self._deliveries.advance(settings.is_user, has_news=has_news or is_reloaded)
+                has_news |= self._deliveries.advance(settings.is_user, has_new_settings=is_reloaded)
                 ended = schedule.take_ended()
                 finished = [(t, self._submissions[t.digest]) for t in ended if t.state == "finished"]
                 if has_news:

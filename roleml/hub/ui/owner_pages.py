@@ -159,6 +159,8 @@ def _action_buttons(run: SiteRun) -> str:
         labels["code"] = "Read the code"
     if run.state == "waiting" and run.needs_trust:
         labels["code"] = "Read the code, to trust it"
+    elif run.state == "waiting" and run.use is not None and run.use.only_delivers:
+        labels["approve"] = "Approve"
     elif run.state == "waiting":
         labels |= {"try": "Try one batch", "approve": "Approve"}
     if run.is_open:
