@@ -70,6 +70,8 @@ def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
         "try": ("Try", "runs on one batch of your data. RoleML sends nothing of that, not even the outcome"),
         "stop": (_stop_verb(run), "goes on without this site, if it can"),
     }[action]
+    if run.use is not None and run.use.only_delivers:
+        effect = "may then store its model here" if action == "approve" else "then stores no model here"
     return (
         f"<h1>{verb} run {run.id}?</h1><p>{escape(run.name)} of {escape(run.owner)} {effect}.</p>"
         f'{labelled_list(run_details(record, run))}<form class="row" method="post">{_BACK}'

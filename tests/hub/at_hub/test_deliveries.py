@@ -28,6 +28,7 @@ from roleml.hub.common.submission import SITES_STORE_MODELS, Study
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui.owner_pages import confirmation_page
 from roleml.shared.usage import CommandError
 from tests.actors import wait_until
 from tests.hub.at_hub import test_role
@@ -179,6 +180,8 @@ def test_a_late_site_gets_no_weights_until_its_owner_approves(study, capsys):
     assert not list(study.place.folder.glob("*st/**/model.npz"))
     assert main(["runs", str(approving.folder)]) == 0
     assert "nothing of it runs here" in capsys.readouterr().out
+    page = confirmation_page(approving, approving.find("1"), "approve")
+    assert "may then store its model here" in page
     approving.approve("1")
     declining.stop(1)
     study.shows(number, "stored on 1 of 3")
