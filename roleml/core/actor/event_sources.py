@@ -73,8 +73,8 @@ class Subscriber(NamedTuple):
     #: the highest number that this incarnation has given. Requests of several roles may overtake each other,
     #: and the end of an earlier subscription must not end the latest one.
     inlet: int
-    #: true if its receipt has told of missed events, which it may not have lived to read
-    has_gap: bool
+    #: its first receipt, which it may not have read
+    receipt: Receipt
 
     def is_ended_by(self, request: Request, inlet: int) -> bool:
         """Return False for a request to unsubscribe from another incarnation, or for an earlier inlet."""
@@ -125,7 +125,7 @@ class Source:
         """End the subscription of an actor that has gone without a word. Needs ``order``."""
         subscriber = self.remote.pop(actor)
         was_quiet = time.monotonic() - self.last_published_s > DETECTION_S
-        is_exact = was_quiet and not subscriber.has_gap
+        is_exact = was_quiet and subscriber.receipt.gap.number == 0
         self.record_departure(actor, Departure(subscriber.inlet, self.sequence, is_exact))
 
     def admit(self, actor: str, sender: Incarnation, inlet: int) -> Receipt:
@@ -135,10 +135,12 @@ class Source:
         known = self.remote.get(actor)
         if known is not None:
             if known.incarnation is sender and known.inlet >= inlet:
-                return Receipt(self.stream)
+                # Either answer may be read first, so both tell what was missed before this inlet.
+                is_repeated = known.inlet == inlet and known.receipt.earlier_inlet != inlet
+                return known.receipt if is_repeated else Receipt(self.stream)
             self.lose(actor)
         receipt = self._receipt_for(actor)
-        self.remote[actor] = Subscriber(sender, inlet, receipt.gap.number > 0)
+        self.remote[actor] = Subscriber(sender, inlet, receipt)
         return receipt
 
     def _receipt_for(self, actor: str) -> Receipt:

@@ -101,6 +101,8 @@ class LostRequests:
         text = f"the {request.kind.value} {request.where} was lost: {_likely_causes(queue)}"
         if request.kind is Kind.TASK:
             text += ". A queue also expires after seven days without its actor. The task is not sent again"
+        else:
+            text += ". A restart of the broker also drops such calls"
         self._outbound.fail(request, text, GONE if self.queues.serves(request) else NOT_SERVED)
         self.queues.bind_again()
 

@@ -141,6 +141,22 @@ class StartingContract:
         assert [text.partition(";")[0] for text in warnings_in(caplog)] == expected
         assert sum(each["number"] for each in report.get("missed_events", ())) == number
 
+    def test_the_answer_to_a_repeated_request_also_tells_what_was_missed(self, actors, caplog, monkeypatch):
+        request = event_subscribers.Events._request
+
+        def read_only_second_answer(*args):
+            request(*args)
+            return request(*args)
+
+        source = start_source(actors)
+        listen(actors).base.stop()
+        emit(source, 1, 2, 3)
+        monkeypatch.setattr(event_subscribers.Events, "_request", read_only_second_answer)
+        listen(actors)
+        wait_until(lambda: warnings_in(caplog))
+        (warning,) = warnings_in(caplog)
+        assert warning.startswith("L/listener has missed 3 events of S/source.news")
+
     @pytest.mark.parametrize("number", [0, 4])
     def test_each_role_of_a_restarted_subscriber_is_told(self, actors, caplog, number):
         def start_listeners():

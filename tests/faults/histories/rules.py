@@ -101,10 +101,16 @@ def check_failures(history: History) -> Iterator[Finding]:
                 yield Finding("a task is dead-lettered after three deaths", call.actors, details, False)
             elif call.is_task:
                 yield Finding("a task fails", call.actors, details)
-            elif "purged" in end.error or not any(map(history.faults_of, (*call.actors, BROKER))):
-                yield Finding("a service fails for no reason", call.actors, details)
-            else:
+            elif _has_reason_to_fail(history, call, end):
                 yield Finding("a service fails after a fault", call.actors, details, False)
+            else:
+                yield Finding("a service fails for no reason", call.actors, details)
+
+
+def _has_reason_to_fail(history: History, service: Call, end: Entry) -> bool:
+    if "purged" in end.error:  # its callee has not found the request, which only the broker can lose
+        return not service.starts and any(fault.time < end.time for fault in history.faults_of(BROKER))
+    return any(map(history.faults_of, (*service.actors, BROKER)))
 
 
 def check_order(history: History) -> Iterator[Finding]:
