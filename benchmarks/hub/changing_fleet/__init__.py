@@ -1,0 +1,1 @@
+"""The parts of `benchmarks.hub.open_run`."""
