@@ -222,7 +222,8 @@ class Machines(contextlib.ExitStack):
     def usage(self) -> dict[str, Usage]:
         """Return the usage of the hub, of the broker, and of the run's server if there is one."""
         processes = {"hub": self._hub, "broker": psutil.Process(self._node.pid)}
-        processes |= {"server": each for each in self._hub.children()}
+        for child in self._hub.children():
+            processes["server"] = child
         found = {}
         for name, process in processes.items():
             with contextlib.suppress(psutil.NoSuchProcess):

@@ -18,16 +18,20 @@ from benchmarks.hub.changing_fleet import perceptron
 from benchmarks.hub.changing_fleet.figures import Plan
 from benchmarks.hub.changing_fleet.machines import FITTING, USER_INVITATION, USER_KEY, data_file
 from roleml import federated
-from roleml.library.data.builtin.digits import MNIST5kDataset
 
 #: A site has enough images of each digit for the rule `min_count`, also in its validation and test sets.
 IMAGES_PER_DIGIT = 20
 MODEL_BYTES = sum(each.nbytes for each in perceptron.Perceptron().get_params().values())
 DEADLINE_S = 60
+HELD_OUT = "held-out.npz"
 
 
 def write_data(folder: Path, names: Sequence[str]) -> None:
     """Give each site its own draw from 4,000 images of MNIST. The draws of different sites overlap."""
+    from roleml.library.data.builtin.digits import MNIST5kDataset  # a `User` does without its slow imports
+
+    held_out = MNIST5kDataset("test", as_images=True)
+    np.savez(folder / HELD_OUT, x=held_out.x, y=held_out.y)
     pool = MNIST5kDataset("train", as_images=True)
     by_digit = [np.flatnonzero(pool.y == digit) for digit in range(perceptron.CLASSES)]
     for number, name in enumerate(names):
@@ -88,5 +92,5 @@ def _train(folder: Path, plan: Plan, **options: Any) -> float:
     sys.path.insert(0, str(folder))
     model = importlib.import_module("perceptron").Perceptron
     trained = federated.train(model, rounds=plan.rounds, per_round=plan.per_round, batch_size=16, **options)
-    held_out = MNIST5kDataset("test", as_images=True)
-    return float(np.mean(trained.predict(held_out.x) == held_out.y))
+    with np.load(HELD_OUT) as held_out:
+        return float(np.mean(trained.predict(held_out["x"]) == held_out["y"]))

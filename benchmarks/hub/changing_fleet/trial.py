@@ -57,7 +57,10 @@ class Trial:
         plan = self._plan
         folder = self._machines.folder
         training.write_data(folder, plan.names + plan.idle_names)
+        simulation = training.User(training.simulate, folder, plan)
         self._enrol()
+        simulated_accuracy = simulation.accuracy()
+        self._say(f"the simulation has the accuracy {simulated_accuracy:.3f}")
         self._connect_first_sites()
         self._measure_stand_by()
         user = training.User(training.train_on_sites, folder, plan)
@@ -65,9 +68,6 @@ class Trial:
         accuracy = user.accuracy()
         self._say(f"the run has ended with the accuracy {accuracy:.3f}")
         self._measure_files()
-        self._machines.close()
-        simulated_accuracy = training.User(training.simulate, folder, plan).accuracy()
-        self._say(f"the simulation has the accuracy {simulated_accuracy:.3f}")
         return self._figures(accuracy, simulated_accuracy)
 
     # before the run

@@ -26,7 +26,9 @@ STARTS = "starts.txt"
 #: the modules that `roleml join` and the process of a run import, with those that these import
 MODULES = [
     "cryptography.hazmat.backends.openssl.backend",
+    "encodings.cp437",
     "encodings.idna",
+    "encodings.utf_8_sig",
     "numpy.ma",
     "roleml.cli.main",
     "roleml.hub.at_site.program",
@@ -42,12 +44,14 @@ MODULES = [
     "roleml.messaging.rabbitmq.transport",
 ]
 _PARENT = f"""
+import {", ".join(MODULES)}
+from roleml.hub.site_rules.censor import Censor
 from roleml.shared.build import version_with_commit
 from tests.warm import server
 
 version_with_commit()  # it asks Git, and keeps the answer
-server.PACKAGES = []
-server.ROLEML_MODULES = {MODULES}
+Censor().text("")  # it learns the phrases of all imported modules
+server.PACKAGES = server.ROLEML_MODULES = []
 server.main()
 """
 _PYTHON = """#!/bin/bash
