@@ -40,7 +40,10 @@ from roleml.shared.yaml_files import load_yaml
 logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound=Settings)
+#: The pause between two calls of `Supervisor.tend`. Without work, it grows to the second time, which spares
+#: a battery. New orders end it immediately.
 TEND_S = 0.25
+IDLE_TEND_S = 5.0
 #: The pauses between attempts to reach a broker that is not up yet.
 FIRST_PAUSE_S = 0.25
 LONGEST_PAUSE_S = 5.0
@@ -151,6 +154,13 @@ def _wait_for_broker(connect: Callable[[], BaseActor], timeout_s: float | None =
         time.sleep(pause_s)
 
 
+def next_tend_pause_s(parts: Supervisor, last_pause_s: float) -> float:
+    """Return the time until the supervisor must look at the machine again, unless it gets new orders."""
+    if parts.activities() or parts.paused() or not parts.login.is_connected:
+        return TEND_S
+    return min(1.25 * last_pause_s, IDLE_TEND_S)
+
+
 def stand_by(
     name: str,
     url: str,
@@ -204,12 +214,14 @@ def stand_by(
         mailbox_of(actor).on_presence(on_presence)
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)
+        pause_s = TEND_S
         try:
             with present_while(actor.is_connected, ready_file):
                 while not failed.is_set():
                     parts.login.is_connected = actor.is_connected()
                     parts.tend()
-                    parts.wait_for_work(TEND_S)
+                    pause_s = next_tend_pause_s(parts, pause_s)
+                    parts.wait_for_work(pause_s)
         finally:
             parts.close()
 

@@ -10,18 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
 from roleml.core.builders.errors import ConfigError
 from roleml.hub.at_hub import program as hub_program
 from roleml.hub.at_site import program as standing
-from roleml.hub.common.messages import Activity, from_mapping
+from roleml.hub.common.messages import Activity, Assignment, from_mapping
 from roleml.hub.execution import activity
 from roleml.hub.execution.activity import Reporter
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
+from roleml.shared.children import Children
 from roleml.shared.usage import CommandError
 
 URL = "amqp://north@127.0.0.1:1"
@@ -73,6 +74,29 @@ def test_a_machine_pauses_while_its_changed_file_is_invalid(
     assert (parts.paused(), settings().works_for) == ("its file of settings is invalid", ["alice"])
     file.write_text("works_for: [bob]\nmin_free_mb: 0")
     assert (parts.paused(), settings().works_for) == ("", ["bob"])
+
+
+@pytest.mark.parametrize("change", ["a run", "a pause", "an outage"])
+def test_only_a_machine_without_work_or_trouble_wakes_less_often(tmp_path: Path, change: str) -> None:
+    fault = Mock(return_value="")
+    parts = Supervisor("north", URL, tmp_path, lambda: DeviceSettings(name="north", min_free_mb=0), fault)
+    resting = Assignment(1, "alice", "one", {"north": "north"}, rests=True)
+    parts.want([(resting, b"")])
+    parts.tend()
+    pauses_s = [standing.TEND_S]
+    for _ in range(20):
+        pauses_s.append(standing.next_tend_pause_s(parts, pauses_s[-1]))
+    assert pauses_s == sorted(pauses_s)
+    assert (pauses_s[1] < 1, pauses_s[-1]) == (True, standing.IDLE_TEND_S)
+    if change == "a run":
+        parts.want([(replace(resting, rests=False), b"")])
+        with patch.object(Children, "run", return_value=Mock(pid=1)):
+            parts.tend()
+    elif change == "a pause":
+        fault.return_value = "its file of settings is invalid"
+    else:
+        parts.login.is_connected = False
+    assert standing.next_tend_pause_s(parts, pauses_s[-1]) == standing.TEND_S
 
 
 @pytest.mark.parametrize("empty", ["", " []", " null", "\n#  - alice"])
