@@ -2,12 +2,14 @@
 
     python -m benchmarks.hub.open_run [--quick] [--figures FOLDER] [--only plain]
 
-Each run has a private RabbitMQ without TLS, `roleml hub`, and the invitations of `roleml hub init`. A third of
-the sites is online, each as `roleml join` in a process of its own. After each round, some shut down, and as
-many others start. In some rounds, a site is killed while it trains. The sites' processes, also those of the
-run, are forked from a parent that has done the imports. The hub has all signing keys from the beginning.
+Each run has a private RabbitMQ without TLS, `roleml hub`, and the invitations of `roleml hub init`. A third
+of the sites is online, each as `roleml join` in a process of its own. After each round, those that have been
+online longest shut down, and as many random others start. In some rounds, a site is killed while it trains.
 
-The model is a NumPy perceptron of 204 kB. Each site has 100 of 4,000 images of MNIST, which needs the extra
+There are two shortcuts. The sites' processes, also those of the run, are forked from a parent that has done
+the imports. And the hub has all signing keys from the beginning, as if each site had been online once.
+
+The model is a NumPy perceptron of 204 kB. Each site has 200 of 4,000 images of MNIST, which needs the extra
 `mnist`. The accuracy is that on 1,000 other images. A relay counts all bytes to the run's processes as
 downloads. The broker counts the bytes of idle and resting sites, in both directions.
 
@@ -30,6 +32,7 @@ from benchmarks.hub.changing_fleet.machines import Machines
 from benchmarks.hub.changing_fleet.trial import Trial
 from benchmarks.hub.descendants import ending_descendants
 from benchmarks.rows import Row, report, write
+from roleml.hub.common.messages import LONGEST_IDLE_S
 
 RUNS = ("small", "plain", "secure")
 #: the defaults with --quick
@@ -72,9 +75,9 @@ def parse_options() -> argparse.Namespace:
     add("--small-sites", 100, "the invited sites of the small run")
     add("--small-rounds", 12, "the rounds of the small run")
     add("--per-round", 10, "the size of a cohort")
-    add("--turnover", 0.04, "the share of the online sites that others replace after each round")
+    add("--turnover", 0.025, "the share of the online sites that others replace after each round")
     add("--vanish-every", 4, "kill a training site in one of so many rounds")
-    add("--settle-seconds", 120.0, "count a site's bytes once it has had no work for this time")
+    add("--settle-seconds", LONGEST_IDLE_S / 2, "count a site's bytes once it has had no work for this time")
     parser.add_argument("--quick", action="store_true", help="tiny sizes, which miss the targets for counts")
     parser.add_argument("--cold-starts", action="store_true", help="start a new Python for each admission")
     parser.add_argument("--only", choices=RUNS, action="append", help="make only this run; may be repeated")

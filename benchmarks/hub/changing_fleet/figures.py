@@ -22,11 +22,12 @@ class Plan:
     per_round: int
     rounds: int
     is_secure: bool
-    #: the share of the online sites that others replace after each round
+    #: the share of the online sites that others replace after each round; the longest online go first
     turnover: float
     #: a site vanishes in one of so many rounds
     vanish_every: int
-    #: the time without work after which a site's check-ins have backed off
+    #: A site's bytes count after this time without work. With half of the interval of its check-ins, a short
+    #: stay has its fair share of them.
     settle_s: float
     cold_starts: bool
 
@@ -155,7 +156,7 @@ def target_rows(run: Figures) -> Iterator[Row]:
         f"{run.title}: downloads in a round / the cohort's need",
         run.download_bytes_per_round / need,
         3,
-        f"{run.download_bytes_per_round:,.0f} and {need:,} bytes; a round takes {run.seconds_per_round:.1f} s",
+        f"{run.download_bytes_per_round:,.0f} and {need:,} bytes, in {run.seconds_per_round:.1f} s",
     )
     for state, (nbytes, seconds) in run.quiet_traffic.items():
         name = f"{run.title}: bytes a second of a site that is {state}"

@@ -136,8 +136,9 @@ class Machines(contextlib.ExitStack):
     # changes
 
     @property
-    def online(self) -> set[str]:
-        return set(self._sites)
+    def online(self) -> list[str]:
+        """The sites that are switched on, in the order of their starts."""
+        return list(self._sites)
 
     def switch_on(self, names: Iterable[str]) -> None:
         for name in names:

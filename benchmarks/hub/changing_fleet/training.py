@@ -31,7 +31,7 @@ def write_data(folder: Path, names: Sequence[str]) -> None:
     from roleml.library.data.builtin.digits import MNIST5kDataset  # a `User` does without its slow imports
 
     held_out = MNIST5kDataset("test", as_images=True)
-    np.savez(folder / HELD_OUT, x=held_out.x, y=held_out.y)
+    np.savez(folder / HELD_OUT, x=_as_pixels(held_out.x), y=held_out.y)
     pool = MNIST5kDataset("train", as_images=True)
     by_digit = [np.flatnonzero(pool.y == digit) for digit in range(perceptron.CLASSES)]
     for number, name in enumerate(names):
@@ -39,7 +39,11 @@ def write_data(folder: Path, names: Sequence[str]) -> None:
         drawn = np.concatenate([rng.choice(each, IMAGES_PER_DIGIT, replace=False) for each in by_digit])
         rng.shuffle(drawn)
         data_file(folder, name).parent.mkdir(exist_ok=True)
-        np.savez(data_file(folder, name), x=pool.x[drawn], y=pool.y[drawn])
+        np.savez(data_file(folder, name), x=_as_pixels(pool.x[drawn]), y=pool.y[drawn])
+
+
+def _as_pixels(images: np.ndarray) -> np.ndarray:
+    return np.rint(255 * images).astype(np.uint8)
 
 
 class User:

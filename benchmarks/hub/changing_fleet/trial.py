@@ -43,7 +43,7 @@ class Trial:
         self._machines = machines
         self._began_s = time.monotonic()
         self._draws = random.Random(0)
-        self._first_online = set(self._draws.sample(plan.names, plan.online))
+        self._first_online = self._draws.sample(plan.names, plan.online)
         self._joined = set(self._first_online)
         self._trained: set[str] = set()
         self._vanished = 0
@@ -88,7 +88,7 @@ class Trial:
     def _connect_first_sites(self) -> None:
         """Switch the first sites on, and record what each one costs the hub and the broker."""
         machines = self._machines
-        names = self._plan.idle_names + sorted(self._first_online)
+        names = self._plan.idle_names + self._first_online
         before = self._now()
         queues_before, _ = machines.count_queues()
         for number, name in enumerate(names):
@@ -112,7 +112,7 @@ class Trial:
         self._say(f"{len(names)} sites are online")
 
     def _measure_stand_by(self) -> None:
-        """Record the CPU time for sites without a run. Most have not backed off yet."""
+        """Record the CPU time for sites without a run."""
         sites_before_s = self._machines.cpu_of_sites_s()
         before = self._now()
         time.sleep(STAND_BY_S)
@@ -121,9 +121,7 @@ class Trial:
         used_s["the site"] = self._machines.cpu_of_sites_s() - sites_before_s
         site_seconds = len(self._machines.online) * (after.at_s - before.at_s)
         for name, seconds in used_s.items():
-            self._needs[f"CPU ms a second of {name} for a site that has just joined"] = (
-                1e3 * seconds / site_seconds
-            )
+            self._needs[f"CPU ms a second of {name} for a site that stands by"] = 1e3 * seconds / site_seconds
 
     def _wait_for(self, names: list[str]) -> None:
         end_s = time.monotonic() + TIMEOUT_S
@@ -181,12 +179,12 @@ class Trial:
         self._trained |= updated
         self._say(
             f"round {number} has {len(updated)} updates; {len(self._trained)} sites have trained, "
-            f"{len(self._trained - self._first_online)} of them offline at the start"
+            f"{len(self._trained.difference(self._first_online))} of them offline at the start"
         )
         if number == plan.rounds:
             return
-        online = sorted(machines.online.intersection(plan.names))
-        leaving = self._draws.sample(online, plan.replaced_after(number))
+        online = [name for name in machines.online if name not in plan.idle_names]
+        leaving = online[: plan.replaced_after(number)]
         self._switch_others_on(len(leaving))
         machines.shut_down(leaving)
         if (number + 1) % plan.vanish_every == 0:
@@ -200,7 +198,7 @@ class Trial:
         self._say(f"{name} has vanished while it trained")
 
     def _switch_others_on(self, count: int) -> None:
-        offline = sorted(set(self._plan.names) - self._machines.online)
+        offline = sorted(set(self._plan.names).difference(self._machines.online))
         coming = self._draws.sample(offline, count)
         self._machines.switch_on(coming)
         self._joined.update(coming)
@@ -234,7 +232,7 @@ class Trial:
         return Figures(
             plan=plan,
             trained=len(self._trained),
-            trained_latecomers=len(self._trained - self._first_online),
+            trained_latecomers=len(self._trained.difference(self._first_online)),
             vanished=self._vanished,
             joined=len(self._joined),
             started_processes=self._machines.started_processes,

@@ -39,6 +39,7 @@ MODULES = [
     "roleml.library.secure.client",
     "roleml.library.secure.identity",
     "roleml.library.secure.role",
+    "roleml.library.trainers.compat",
     "roleml.library.trainers.local_training",
     "roleml.library.trainers.summing",
     "roleml.messaging.rabbitmq.transport",
