@@ -75,6 +75,7 @@ def parse_options() -> argparse.Namespace:
     add("--small-sites", 100, "the invited sites of the small run")
     add("--small-rounds", 12, "the rounds of the small run")
     add("--per-round", 10, "the size of a cohort")
+    add("--sample-size", 100, "the most sites in the final test")
     add("--turnover", 0.025, "the share of the online sites that others replace after each round")
     add("--vanish-every", 4, "kill a training site in one of so many rounds")
     add("--settle-seconds", LONGEST_IDLE_S / 2, "count a site's bytes once it has had no work for this time")
@@ -92,8 +93,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("a run needs at least 3 rounds, since the first and the last one are not measured")
     if not 1 < options.per_round < min(options.sites, options.small_sites) // 3:
         parser.error("--per-round must be at least 2, and less than a third of the sites of each run")
-    if not 0 <= options.turnover <= 1 or options.vanish_every < 1:
-        parser.error("--turnover must be from 0 to 1, and --vanish-every at least 1")
+    if not 0 <= options.turnover <= 1 or min(options.vanish_every, options.sample_size) < 1:
+        parser.error("--turnover must be from 0 to 1, and --vanish-every and --sample-size at least 1")
     return options
 
 
@@ -103,6 +104,7 @@ def main() -> None:
         sites=options.sites,
         per_round=options.per_round,
         rounds=options.rounds,
+        sample_size=options.sample_size,
         is_secure=False,
         turnover=options.turnover,
         vanish_every=options.vanish_every,
@@ -110,7 +112,9 @@ def main() -> None:
         cold_starts=options.cold_starts,
     )
     plans = {
-        "small": replace(plain, sites=options.small_sites, rounds=options.small_rounds),
+        "small": replace(
+            plain, sites=options.small_sites, rounds=options.small_rounds, sample_size=plain.per_round
+        ),
         "plain": plain,
         "secure": replace(plain, is_secure=True),
     }

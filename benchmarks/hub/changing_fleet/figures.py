@@ -21,6 +21,8 @@ class Plan:
     sites: int
     per_round: int
     rounds: int
+    #: the most sites in the final test
+    sample_size: int
     is_secure: bool
     #: the share of the online sites that others replace after each round; the longest online go first
     turnover: float

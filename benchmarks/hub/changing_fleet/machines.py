@@ -117,7 +117,7 @@ class Machines(contextlib.ExitStack):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # Linux divides the processors among sessions
+                start_new_session=name == "hub",  # Linux divides the processors among sessions
             )
 
     def _log_file(self, name: str) -> Path:

@@ -69,7 +69,7 @@ class User:
 
 def train_on_sites(folder: Path, plan: Plan) -> float:
     """Submit the open run, and return the accuracy of its model."""
-    fleet = {"open": True, "devices": FITTING, "data": "digits"}
+    fleet = {"open": True, "devices": FITTING, "data": "digits", "sample_size": plan.sample_size}
     return _train(
         folder,
         plan,

@@ -45,6 +45,7 @@ MODULES = [
     "roleml.messaging.rabbitmq.transport",
 ]
 _PARENT = f"""
+import os
 import {", ".join(MODULES)}
 from roleml.hub.site_rules.censor import Censor
 from roleml.shared.build import version_with_commit
@@ -52,6 +53,8 @@ from tests.warm import server
 
 version_with_commit()  # it asks Git, and keeps the answer
 Censor().text("")  # it learns the phrases of all imported modules
+# Linux divides the processors among sessions. With one each, the sites would starve the hub and the broker.
+os.setsid = os.setpgrp
 server.PACKAGES = server.ROLEML_MODULES = []
 server.main()
 """
