@@ -13,7 +13,8 @@ The model is a NumPy perceptron of 204 kB. Each site has 200 of 4,000 images of 
 `mnist`. The accuracy is that on 1,000 other images. A relay counts all bytes to the run's processes as
 downloads. The broker counts the bytes of idle and resting sites, in both directions.
 
-A third run, plain and with a tenth of the sites, shows which costs grow with the fleet.
+A third run, plain and with a tenth of the sites, shows which costs grow with the fleet. With 1,000 sites,
+the machine needs about 14 GB of free memory.
 """
 
 from __future__ import annotations

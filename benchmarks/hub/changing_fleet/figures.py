@@ -54,6 +54,7 @@ class Plan:
 class Usage(NamedTuple):
     """The CPU time of a process so far, and its resident memory."""
 
+    pid: int
     cpu_s: float
     memory_bytes: int
 

@@ -228,7 +228,7 @@ class Machines(contextlib.ExitStack):
         found = {}
         for name, process in processes.items():
             with contextlib.suppress(psutil.NoSuchProcess):
-                found[name] = Usage(sum(process.cpu_times()[:2]), process.memory_info().rss)
+                found[name] = Usage(process.pid, sum(process.cpu_times()[:2]), process.memory_info().rss)
         return found
 
     def cpu_of_sites_s(self) -> float:

@@ -17,11 +17,11 @@ POLL_S = 0.2
 QUEUES_S = 2.0
 LINKS_S = 15.0
 #: The benchmark fails after this time without progress.
-TIMEOUT_S = 300.0
+TIMEOUT_S = 600.0
 #: the number of sites that start concurrently before the run
 STARTING = 8
 #: the duration of the measurement before the run, while all sites stand by
-STAND_BY_S = 8.0
+STAND_BY_S = 10.0
 
 
 class Moment(NamedTuple):
@@ -32,6 +32,8 @@ class Moment(NamedTuple):
     usage: dict[str, Usage]
 
     def cpu_s_since(self, earlier: Moment, name: str) -> float:
+        if self.usage[name].pid != earlier.usage[name].pid:
+            raise RuntimeError(f"the {name} has started again, so its CPU time is unknown")
         return self.usage[name].cpu_s - earlier.usage[name].cpu_s
 
 
@@ -92,8 +94,11 @@ class Trial:
         before = self._now()
         queues_before, _ = machines.count_queues()
         for number, name in enumerate(names):
-            self._wait_for(names[max(0, number - STARTING) : max(0, number - STARTING + 1)])
+            if number >= STARTING:
+                self._wait_for([names[number - STARTING]])
             machines.switch_on([name])
+            if number % 100 == 99:
+                self._say(f"{number + 1} sites are switched on")
         self._wait_for(names[-STARTING:])
         after = self._now()
         links = machines.links()
