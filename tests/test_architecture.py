@@ -85,6 +85,7 @@ TIME_OF_DAY = {
     "roleml/cli/remote/tail.py",
     "roleml/hub/execution/journal.py",
     "roleml/hub/execution/process.py",
+    "roleml/hub/execution/supervisor.py",  # the age of a file
     "roleml/hub/at_hub/role.py",
     "roleml/hub/site_rules/site_record.py",  # the age of a file
     "roleml/monitoring/problems.py",
