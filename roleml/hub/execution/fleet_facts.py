@@ -24,6 +24,7 @@ from roleml.hub.site_rules.caveats import changed_data_caveats, rare_row_caveats
 from roleml.library.caveats import Caveat, merge_caveats, read_caveats
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.writers import open_to_append
+from roleml.shared.accounting.scopes import measuring
 from roleml.shared.collections.nested import mapping_at
 from roleml.shared.overlapping import in_background
 
@@ -53,7 +54,9 @@ class FleetFacts:
             logger.warning("the caveats may lack the facts of some sites: %s", asked.exception())
 
     def _ask(self, sites: Collection[str]) -> None:
-        self.add(facts_of(self._asker, sites))
+        with measuring(messages_only=True):  # no cost of the round that is running
+            facts = facts_of(self._asker, sites)
+        self.add(facts)
 
     def add(self, facts_by_site: Mapping[str, Mapping[str, Any]]) -> None:
         """Store the facts of some sites, and log those of their warnings that are new."""

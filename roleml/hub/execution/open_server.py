@@ -36,6 +36,9 @@ class OpenServer(Server):
     `activate` passes the sites that should have a process on to the hub.
     """
 
+    #: A survey fetches the server's account, which has a row for each site so far.
+    _survey_s = 60.0
+
     def __init__(self, study: Study, job: Job, part: Path, activate: Callable[[list[str]], object]) -> None:
         without_sites = replace(job, assignment=replace(job.assignment, hosts={}))
         super().__init__(study, without_sites, part / "code")

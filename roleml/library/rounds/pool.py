@@ -111,6 +111,7 @@ class ClientPool(Clients):
             listener(client)
 
     def forget_former_clients(self) -> None:
+        """Drop all that is known of the clients that have left, such as the models that they have kept."""
         super().forget_former_clients()
         self._kept_models.keep_only(self.all())
 
