@@ -10,6 +10,7 @@ import shlex
 import ssl
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
 
@@ -240,7 +241,12 @@ class HubSettings(Settings):
         """Return True if a site with this name may join the hub."""
         if self.devices is None:
             return name not in (*(self.users or ()), *self.admins)
-        return name in self.devices
+        return name in self._device_names
+
+    @cached_property
+    def _device_names(self) -> frozenset[str]:
+        """The `devices` as a set, since the hub looks all sites up after each new signing key."""
+        return frozenset(self.devices or ())
 
 
 DEVICE_FILE = Record.of(DeviceSettings, "device_file", "the file of a site")
