@@ -8,6 +8,7 @@ import json
 import shutil
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -26,6 +27,8 @@ START_TIMEOUT_S = 120
 CALLS_TIMEOUT_S = 150
 #: longer than the half minute in which a broken connection is noticed
 SETTLING_TIMEOUT_S = 45
+#: A message is left in a queue only if further looks find it too. Pings keep passing through.
+FURTHER_LOOKS, LOOK_EVERY_S = 3, 0.3
 
 
 @dataclass(frozen=True)
@@ -138,16 +141,25 @@ class _World:
                 return True
         return False
 
-    def _is_flawless(self, _: History) -> bool:
+    def _is_flawless(self, _earlier: History) -> bool:
         """Inspect the actors and their queues, and return True if the history then breaks no rule."""
-        backlogs = {
+        backlogs = self._backlogs()
+        for _ in range(FURTHER_LOOKS):
+            if backlogs:
+                time.sleep(LOOK_EVERY_S)
+                backlogs &= self._backlogs()
+        for actor, machine in self._machines.items():
+            machine.inspect({name: size for name, size in backlogs.items() if f".{actor}." in name})
+        return not any(finding.is_violation for finding in rules.check(History.read(self._plan.folder)))
+
+    def _backlogs(self) -> Counter[str]:
+        """Return the number of messages in each queue that is not empty, and should be."""
+        sizes = {
             queue["name"]: queue["messages_ready"] + queue["messages_unacknowledged"]
             for queue in self._broker.list_queues(self._vhost)
             if "@wills" not in queue["name"] and "@dead" not in queue["name"]
         }
-        for actor, machine in self._machines.items():
-            machine.inspect({name: size for name, size in backlogs.items() if size and f".{actor}." in name})
-        return not any(finding.is_violation for finding in rules.check(History.read(self._plan.folder)))
+        return +Counter(sizes)
 
 
 def _write_application(plan: Plan) -> None:
