@@ -121,8 +121,11 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
         say(*in_use.describe(record.folder))
     change = pending_key_change(record.folder)
     if change is not None:
+        advice = (
+            f"keys wait for your consent ({change.summary}). If the other sites confirm this fingerprint:"
+        )
         say(
-            f"keys wait for your consent ({change.summary}). If the other sites confirm this fingerprint:",
+            change.describe_removal() if change.only_removes else advice,
             f"roleml runs {record.folder} --accept-keys {change.fingerprint}",
         )
     return _print_warnings(record.faults())

@@ -99,7 +99,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     steps += [
         _new_login_step(names, keys, are_sites=sites) for (sites, keys), names in holders_by_keys.items()
     ]
-    if before.password and before.devices and before.devices != members.devices:
+    if before.password and before.devices and not set(members.devices) <= set(before.devices):
         steps.append(
             ("on the other sites", "compare and accept the keys, once 'roleml runs' shows the change")
         )

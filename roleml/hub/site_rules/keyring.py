@@ -57,6 +57,19 @@ class KeyChange:
     #: the fingerprint of all keys after the change
     fingerprint: str
 
+    @property
+    def only_removes(self) -> bool:
+        """True if no key is new or changed, so that no run waits for the consent."""
+        return self.summary.startswith("removed:")
+
+    def describe_removal(self) -> str:
+        """Return the words before the command that accepts a change which `only_removes`."""
+        return (
+            f"the hub passes on fewer signing keys ({self.summary}). No run needs your consent for that. You "
+            "can stop accepting the removed keys, but each new key then needs your consent. To do so, if the "
+            "other sites confirm this fingerprint:"
+        )
+
 
 @dataclass(frozen=True)
 class KeysInUse:
@@ -320,11 +333,13 @@ class Keyring:
         summary = "; ".join(f"{kind}: {_join_sorted(names)}" for kind, names in changes.items() if names)
         if summary:
             change = KeyChange(summary, fingerprint(wanted))
-            text = (
+            advice = (
                 f"the hub passes on other signing keys ({summary}). This site takes no part in runs with a "
-                "key that you have not accepted. If the other sites confirm this fingerprint: "
-                f"roleml runs {settings.own_folder} --accept-keys {change.fingerprint}"
+                "key that you have not accepted. If the other sites confirm this fingerprint:"
             )
+            if change.only_removes:
+                advice = change.describe_removal()
+            text = f"{advice} roleml runs {settings.own_folder} --accept-keys {change.fingerprint}"
             if text != self._last_logged:
                 replace_text(self._folder / _CHANGE, json.dumps(asdict(change)))
             self._warn_if_new(text)

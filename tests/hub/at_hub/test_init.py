@@ -175,6 +175,9 @@ def test_a_fleet_is_invited_with_one_step_for_all_sites(
     last = read_settings(DeviceSettings, Path("study/sensor011.invitation"))
     assert (last.approve, last.max_seconds, last.sites) == (False, 604800, names)
     assert last.requires.secure_sum is not None
+    for flag, name, needs_consent in [("--remove", "sensor003", False), ("--sites", "later", True)]:
+        assert main(["hub", "init", "study", *PLAIN, flag, name]) == 0
+        assert ("accept the keys" in capsys.readouterr().out) == needs_consent
 
 
 def test_a_file_named_init_is_the_file_of_a_hub() -> None:

@@ -99,7 +99,7 @@ def test_a_changed_key_needs_consent_even_after_a_restart(sites: Sites) -> None:
 
 def test_a_site_that_was_not_in_the_invitation_needs_consent(sites: Sites) -> None:
     sites.check_in("west")
-    assert "(new: west)" in sites.check_in("north")
+    assert "(new: west). This site takes no part" in sites.check_in("north")
     assert "west" in sites.rings["north"].refusal(["north", "west"])
     sites.check_in("north", sites=[*SITES, "west"])
     assert list(sites.accepted("north")) == [*SITES, "west"]
@@ -108,7 +108,8 @@ def test_a_site_that_was_not_in_the_invitation_needs_consent(sites: Sites) -> No
 def test_a_removed_site_cannot_return_with_another_key(sites: Sites) -> None:
     sites.hub = HubSettings(devices=["north"])
     line = sites.check_in("north")
-    assert "(removed: south)" in line
+    assert "(removed: south). No run needs your consent" in line
+    assert sites.rings["north"].refusal(["north", "south"]) == ""
     sites.check_in("north", accept_keys=printed(line))
     sites.hub = HubSettings()
     sites.reinstall("south")
