@@ -23,6 +23,7 @@ from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
+from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.open_runs import objection_to_options, objection_to_run
 from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.hub.site_rules.proposal import class_of, options_of, roles_in
@@ -233,11 +234,14 @@ class Draft:
         options = short_options(study.short) or {}
         if options.get("start_from"):
             start = experiment.path.parent / Path(options["start_from"]).expanduser()
+            checksums = earlier_checksums(start, options)
+            if checksums and (study.fleet.open or study.fleet.deliver_as):  # later sites get the study, too
+                checksums = joint_checksum(checksums)
             study = replace(
                 study,
                 settings=without_parent_folders(study.settings, start),
                 short=without_parent_folders(study.short, start),
-                earlier_checksums=earlier_checksums(start, options),
+                earlier_checksums=checksums,
             )
         _refuse(objection_to_run(study.config, study.fleet, study.actors))
         submission = Submission.of(study, self.key_file, weights)

@@ -6,7 +6,9 @@ spite of noise and secure sums.
 
 from __future__ import annotations
 
+import hashlib
 import hmac
+import json
 import secrets
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -34,6 +36,11 @@ def site_checksum(configs: Mapping[str, Any], secret: str) -> str | None:
     if not secret or (plain := data_checksum(configs)) is None:
         return None
     return hmac.digest(secret.encode(), plain.encode(), "sha256").hex()[:8]
+
+
+def joint_checksum(checksums: Mapping[str, str]) -> dict[str, str]:
+    """Return the sites' checksums as a single entry, which still tells a change, but names no site."""
+    return {"*": hashlib.sha256(json.dumps(checksums, sort_keys=True).encode()).hexdigest()}
 
 
 def changed_data_warning(sites: Sequence[str]) -> str:

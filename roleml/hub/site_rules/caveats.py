@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.submission import Study
 from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, is_named, readings_in, roles_in
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
@@ -49,7 +50,8 @@ def rare_value_caveats(study: Study, sites: Collection[str]) -> list[Caveat]:
 
 def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Caveat]:
     """Return the caveat for a continued training, unless its sites' `checksums` prove the same test part."""
-    if study.earlier_checksums is None or (checksums and checksums == study.earlier_checksums):
+    earlier = study.earlier_checksums
+    if earlier is None or (checksums and earlier in (checksums, joint_checksum(checksums))):
         return []
     return [Caveat(CaveatKind.MAY_TEST_ON_TRAINED_ROWS)]
 
