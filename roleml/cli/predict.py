@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 DESCRIPTION = """\
 Predict with the model of a finished training, as in 'roleml predict last new.csv'. New samples are prepared
 as in the training, and need no labels. The output is CSV, with a line for each row or image. No code runs
-that only the run's folder names, so a model of your own needs --model again."""
+that only the run's folder names, so a model of your own needs --model again, or at a site --trust-code."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the run or the samples cannot be read"
 
@@ -44,6 +44,7 @@ def register(commands: Any) -> None:
     add("folder", metavar="RUN", help="folder or id of a run, 'last', or a site's delivered/USER/NAME")
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
     add("--model", help="your own model, as in the training, such as my_app.CNN")
+    add("--trust-code", action="store_true", help="use the modules that your site has stored with the model")
     add("--client", metavar="NAME", help="use this simulated client's own model, as of fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
@@ -68,12 +69,17 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
     from roleml.federated.loading import load
     from roleml.library.frameworks.stored_code import MissingCodeError
     from roleml.runs.finding import LAST, find_folder
+    from roleml.runs.newest_model import TRUSTED_CODE, newest_model_in
     from roleml.shared.named import UNSAVED
 
     folder = find_folder(arguments.folder)
     try:
         predictor = load(
-            folder, arguments.model, client=arguments.client, **given_flags(arguments, _options())
+            folder,
+            arguments.model,
+            client=arguments.client,
+            trust_code=arguments.trust_code,
+            **given_flags(arguments, _options()),
         )
         if arguments.proba and not predictor.classes:
             raise CommandError("--proba needs a run with classes")
@@ -86,9 +92,13 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
                 ", or define it in my_app.py and add --model my_app.NAME" if error.option == "model" else ""
             )
             raise CommandError(f"{printable(str(error))}, to federated.load in Python{hint}") from error
+        advice = (
+            f"if you trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"
+        )
+        if error.option == "model" and (newest_model_in(folder) / TRUSTED_CODE).is_dir():
+            advice = "if your own site has stored this model, add --trust-code"
         raise CommandError(
-            f"the run needs the code {printable(error.name)}, which RoleML does not run unasked; if you "
-            f"trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"
+            f"the run needs the code {printable(error.name)}, which RoleML does not run unasked; {advice}"
         ) from error
     except (OSError, ValueError, TypeError, ImportError, AttributeError, RuntimeError) as error:
         raise CommandError(missing_extra(error) or str(error), of=error) from error

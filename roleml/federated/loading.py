@@ -12,13 +12,15 @@ from typing import Any
 from roleml.experiments.short_form.earlier.stored_model import describe_configured_model
 from roleml.library.prediction.client_weights import read_client_weights
 from roleml.library.prediction.predictor import Predictor
-from roleml.library.prediction.saved import predictor_of
+from roleml.library.prediction.saved import needs_model, predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
-from roleml.runs.newest_model import newest_model_in
+from roleml.runs.newest_model import TRUSTED_CODE, newest_model_in
 from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
-from roleml.shared.importing import importing_from
+from roleml.shared.collections.nested import value_at
+from roleml.shared.importing import as_definition, importing_from
+from roleml.shared.named import UNSAVED
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml
 
@@ -32,6 +34,7 @@ def load(
     model_args: Mapping[str, Any] | None = None,
     device: object = None,
     client: str | None = None,
+    trust_code: bool = False,
     **options: Any,
 ) -> Predictor:
     """Return the model of a run, which prepares new samples as the training did.
@@ -48,6 +51,8 @@ def load(
         device: the device that predicts, such as "cuda" or a `torch.device`. By default, that of `model`.
         client: the name of a simulated client, such as "north" or "client1", to get its own model. The
             clients of `fedbn`, `ditto`, `gossip` and `local` have one.
+        trust_code: import `model` and `reader` from the modules beside a delivered model. A site only
+            stores those that it trusts. Never set this for a folder that somebody else has given you.
         options: your own `transforms` and `reader`; and `delimiter`, `sheet` and the like, if new tables
             differ.
 
@@ -65,10 +70,32 @@ def load(
         weights = read_client_weights(model_folder, str(client), notes.clients, notes.numbers)
     may_name_user_code = isinstance(model, str) or "transforms" in options
     import_folders = [Path.cwd()] if may_name_user_code else []
+    if trust_code:
+        import_folders.insert(0, _trusted_code_in(folder))
     with importing_from(import_folders):
+        if trust_code:
+            model = _import_stored_name(needs_model(description)) if model is None else model
+            reader = value_at(description, "short_form", "federated", "reader")
+            if reader and "reader" not in options:
+                options["reader"] = _import_stored_name(reader)
         return predictor_of(
             model_folder, description, model, model_args, device=device, client_weights=weights, **options
         )
+
+
+def _trusted_code_in(folder: Path) -> Path:
+    """Return the folder with the modules of a delivered model. Raises CommandError if it has none."""
+    if not (folder / TRUSTED_CODE).is_dir():
+        raise CommandError(
+            f"{folder} has no code to trust; a site stores it only with the delivered model of a signed run "
+            "that it trusts"
+        )
+    return (folder / TRUSTED_CODE).absolute()
+
+
+def _import_stored_name(name: str | None) -> Any:
+    """Return the class or function with a stored name, or None for the name of an object."""
+    return None if name is None or UNSAVED in name else as_definition(name)
 
 
 def _find_last_complete_model(folder: Path) -> tuple[dict[str, Any], Path]:

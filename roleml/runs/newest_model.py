@@ -9,6 +9,8 @@ from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
 NEWEST = "newest.txt"
+#: the folder beside a delivered model with the modules of its run, if the site trusts them
+TRUSTED_CODE = "trusted-code"
 #: the name of a model's folder
 MODEL_FOLDER = re.compile(r"run-[0-9]{1,18}-[0-9a-f]{8}")
 

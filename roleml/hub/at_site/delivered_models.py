@@ -10,7 +10,7 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -21,8 +21,8 @@ from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
 from roleml.runs.folder import PREDICTOR
-from roleml.runs.newest_model import MODEL_FOLDER, set_newest_model
-from roleml.shared.replacing import replace_text, sync_folder
+from roleml.runs.newest_model import MODEL_FOLDER, TRUSTED_CODE, set_newest_model
+from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.usage import CommandError
 
 #: The number of models that a site keeps for each submitter and name.
@@ -84,8 +84,15 @@ class DeliveredModels:
             draft.unlink()
             raise ValueError(f"{name} does not match its digest")
 
-    def complete(self, offer: Offer) -> None:
-        """Give the verified draft of a model its final name."""
+    def complete(self, offer: Offer, trusted_code: Mapping[str, bytes]) -> None:
+        """Add source files to the verified draft of a model, by their paths, and give it its final name."""
+        code = self.draft_of(offer, TRUSTED_CODE)
+        if code.exists():  # an interrupted attempt has written it, perhaps under other rules
+            shutil.rmtree(code)
+        for name, content in trusted_code.items():
+            (code / name).parent.mkdir(parents=True, exist_ok=True)
+            with replacing(code / name) as draft:
+                draft.write_bytes(content)
         self.draft_of(offer, SUBMISSION).unlink(missing_ok=True)
         files = {name: each for name, each in offer.files.items() if name != SUBMISSION}
         origin = self.draft_of(offer, _ORIGIN)

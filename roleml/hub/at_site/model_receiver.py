@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import shutil
 import time
@@ -21,6 +22,7 @@ from roleml.hub.common.delivery import (
     UNAPPROVED,
     Offer,
     Receipt,
+    names_same_code,
 )
 from roleml.hub.common.messages import CHUNK_BYTES, HUB_ROLE, Assignment
 from roleml.hub.common.site_use import Use
@@ -28,6 +30,7 @@ from roleml.hub.common.submission import MOST_BYTES, Submission
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.runs.folder import PREDICTOR
 from roleml.shared.build import version_with_commit
 from roleml.shared.printable import printable
 from roleml.shared.system_errors import explain
@@ -140,12 +143,28 @@ class ModelReceiver:
             names = [name for name in offer.files if name != SUBMISSION]
             if not (may_download and self._download_files(offer, names, settings)):
                 return Receipt(FETCHING)
-            self._models.complete(offer)
+            self._complete(incoming)
         if self._record.record_delivery(offer):
             folder = self._models.folder_of(offer)
             logger.info("the model of run %d of %s is in %s", offer.number, offer.owner, folder)
         self._models.update_newest(offer)
         return Receipt(STORED)
+
+    def _complete(self, incoming: _Incoming) -> None:
+        """Store a downloaded model, with the modules of its run if this site would run them.
+
+        Raises:
+            ValueError: the hub describes another model than the one that this site has judged.
+        """
+        assert incoming.submission is not None
+        assert isinstance(incoming.judged, Use)
+        study = incoming.submission.study
+        description = json.loads(self._models.draft_of(incoming.offer, PREDICTOR).read_bytes())
+        submitted = {**(study.predictor or {}), "short_form": study.short}
+        if not (isinstance(description, dict) and names_same_code(description, submitted)):
+            raise ValueError(f"{PREDICTOR} describes another model than that of the run")
+        is_trusted = self._record.trusts_code(incoming.run, incoming.submission, incoming.judged)
+        self._models.complete(incoming.offer, study.files if is_trusted else {})
 
     def _verdict(self, incoming: _Incoming, settings: DeviceSettings) -> str | None:
         """Return the reason for a refusal, an empty text for an accepted model, or None until approval."""
@@ -198,8 +217,8 @@ def _new_incoming(offer: Offer) -> _Incoming:
     """Return the first state of an offer. A malformed one is refused for good."""
     try:
         check_offer(offer)
-        if offer.files[SUBMISSION].nbytes > 2 * MOST_BYTES:
-            raise ValueError("the run's submission is too large")
+        if any(offer.files[name].nbytes > 2 * MOST_BYTES for name in (SUBMISSION, PREDICTOR)):
+            raise ValueError("the run's settings are too large")
     except ValueError as error:
         _warn(offer, str(error))
         return _Incoming(offer, Receipt(REFUSED, str(error)), retry_at_s=float("inf"))

@@ -7,6 +7,7 @@ run. It then downloads the model, and reports a `Receipt` in each check-in.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -96,3 +97,13 @@ def description_for_sites(description: Mapping[str, Any]) -> dict[str, Any]:
     }
     needed = {key: description[key] for key in _FOR_PREDICTING if key in description}
     return {**needed, "short_form": {"federated": options}}
+
+
+def names_same_code(description: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return True if two contents of `predictor.json` agree in all values that can name code."""
+
+    def names(content: Mapping[str, Any]) -> str:
+        reader = value_at(content, "short_form", "federated", "reader")
+        return json.dumps([content.get("model"), content.get("options"), reader])
+
+    return names(description) == names(other)

@@ -307,6 +307,12 @@ class SiteRecord(Record):
         use = Use(model=judged.model, purpose=judged.purpose, delivers=judged.delivers)
         return self.verdict(run, submission, use, asks=asks)
 
+    def trusts_code(self, run: Assignment, submission: Submission, use: Use) -> bool:
+        """Return True if the site trusts the signer of a run, or its owner has trusted this run's code."""
+        with self._up_to_date():
+            known = self._runs.get((run.number, run.owner, submission.digest))
+        return use.signed and use.code_digest in ("", known.trusted_digest if known else "")
+
     def record_delivery(self, offer: Offer) -> bool:
         """Record that the site has stored an offered model. Return False if the record has that already."""
         with self._up_to_date():
@@ -321,7 +327,13 @@ class SiteRecord(Record):
 
     def _ask_owner(self, run: SiteRun, submission: Submission, use: Use) -> None:
         """Record that a run waits for the owner. If it waits already, only update the list of other sites."""
-        if run.state != "waiting" or run.use is None or run.use.code_digest != use.code_digest:
+        has_finished = use.only_delivers and run.use is not None and not run.use.only_delivers
+        if (
+            run.state != "waiting"
+            or run.use is None
+            or run.use.code_digest != use.code_digest
+            or has_finished
+        ):
             run_id = self._add_event_with_files("asked", run, submission, use)
             text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
             logger.warning(text, run_id, run.owner, self.folder)

@@ -22,13 +22,16 @@ from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
+from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import run_table
 from roleml.hub.common.submission import SITES_STORE_MODELS, Study
+from roleml.hub.site_rules.caveats import trained_row_caveats
 from roleml.hub.site_rules.policy import judge_run
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.owner_pages import confirmation_page
+from roleml.shared.importing import importing_from
 from roleml.shared.usage import CommandError
 from tests.actors import wait_until
 from tests.hub.at_hub import test_role
@@ -64,9 +67,10 @@ class Nights:
         self.place, self.trained = place, trained
         self.settings, self.parts = {}, {}
 
-    def begin(self, **fleet):
+    def begin(self, submission=None, **fleet):
         place = self.place
-        number = place.alice.submit(read_submission(write_run(self.trained, **fleet)))
+        self.submission = submission or read_submission(write_run(self.trained, **fleet))
+        number = place.alice.submit(self.submission)
 
         def has_begun():
             place.accept(place.north)
@@ -75,12 +79,17 @@ class Nights:
         wait_until(has_begun)
         return number
 
-    def finish(self, number, files=("predictor.json", "model.npz")):
+    def finish(self, number, has_model=True, **forged):
+        """End a run with the weights of `trained`, and the description that its server would write."""
         place = self.place
         results = place.folder / "runs" / str(number)
         results.mkdir(parents=True)
-        for name in files:
-            (results / name).write_bytes((self.trained / name).read_bytes())
+        if has_model:
+            (weights,) = self.trained.glob("model.*")
+            (results / weights.name).write_bytes(weights.read_bytes())
+            study = self.submission.study
+            description = {**study.predictor, "short_form": study.short, **forged}
+            (results / "predictor.json").write_text(json.dumps(description))
         (run,) = place.check_in(place.hub.roles["machine"]).runs
         place.check_in(place.hub.roles["machine"], parts={run.token: Activity("finished")})
         wait_until(lambda: any(words in self.delivery(number) for words in ("stored on", "cannot")))
@@ -164,7 +173,8 @@ def test_the_count_includes_offline_sites_after_a_restart_of_the_hub(study, plac
 
 def test_the_approval_of_a_run_covers_its_model(study):
     record, _ = study.join("west", approve=True)
-    number = study.place.alice.submit(read_submission(write_run(study.trained, devices="west")))
+    study.submission = read_submission(write_run(study.trained, devices="west"))
+    number = study.place.alice.submit(study.submission)
     wait_until(lambda: record.runs())
     assert ("delivers", "the final model, which this site stores as wear") in record.find("1").use.lines()
     record.approve("1")
@@ -207,6 +217,121 @@ def test_the_approval_of_a_model_lets_no_run_begin_and_another_approval_covers_n
     assert record.delivery_verdict(queued, submission, use, asks=True) == ""
     assert record.delivery_verdict(replace(queued, number=2), submission, use, asks=True) is None
     assert record.verdict(replace(queued, hosts={"west": "west"}), submission, use, asks=True) is None
+
+
+def test_an_owner_who_has_not_answered_until_the_end_is_asked_only_about_the_model(trained, tmp_path):
+    submission = read_submission(write_run(trained))
+    settings = DeviceSettings(name="west", data={"*": str(trained.with_name("t.csv"))}, approve=True)
+    queued = Assignment(1, "alice", "a")
+    use = judge_run(settings, queued, submission)
+    record = SiteRecord(tmp_path)
+    assert record.verdict(queued, submission, use, asks=True) is None
+    for _ in range(2):
+        assert record.delivery_verdict(queued, submission, use, asks=True) is None
+    assert record.find("1").use.only_delivers
+    assert events(record) == ["asked", "asked"]
+
+
+@pytest.mark.parametrize(
+    "forged",
+    [
+        {"model": {"class": "pretrained", "arguments": {"name": "stranger/model"}}},
+        {"short_form": {"federated": {"reader": "stranger.read"}}},
+    ],
+)
+def test_a_site_stores_no_other_model_than_the_one_that_it_has_judged(study, forged):
+    number = study.finish(study.begin(), **forged)
+    study.join("late")
+    study.shows(number, "1 failed (predictor.json describes another model than that of the run)")
+    assert study.models("late") == []
+
+
+def predictions(capsys, table, run, *flags):
+    capsys.readouterr()
+    assert main(["predict", str(run), str(table), "--proba", *flags]) == 0
+    return capsys.readouterr().out
+
+
+def simulate(study, folder, model):
+    """Let a simulation with this model stand for the results, and return the file of the same run."""
+    table = folder / "t.csv"
+    table.write_bytes(study.trained.with_name("t.csv").read_bytes())
+    study.trained = folder / "simulated"
+    options = {**TRAINING, "model": model}
+    federated.train(**options | {"data": str(table)}, clients=2, output=study.trained, quiet=True)
+    return write_run(study.trained, {"federated": options})
+
+
+@pytest.mark.parametrize("model", ["trees", "sklearn.linear_model.LogisticRegression"])
+def test_a_late_site_predicts_with_trees_or_an_estimator(study, tmp_path, capsys, model):
+    number = study.finish(study.begin(read_submission(simulate(study, tmp_path, model))))
+    record, _ = study.join("late")
+    study.shows(number, "stored on 1 of 2")
+    path, table = record.folder / "delivered/alice/wear", tmp_path / "t.csv"
+    assert predictions(capsys, table, path) == predictions(capsys, table, study.trained)
+    assert main(["predict", str(path), str(table), "--trust-code"]) == 2
+    assert "has no code to trust" in capsys.readouterr().err
+
+
+def test_only_a_site_that_trusts_the_signer_keeps_the_class_of_a_model(study, tmp_path, capsys):
+    home = tmp_path / "of-alice"
+    home.mkdir()
+    (home / "wear_net.py").write_text(
+        "from torch import nn\nclass Net(nn.Linear):\n"
+        "    def __init__(self):\n        super().__init__(1, 2)\n"
+    )
+    key = public_key(home, "alice")
+    table = home / "t.csv"
+    with importing_from([home]):
+        submission = read_submission(simulate(study, home, "wear_net.Net"), key_file=home / "alice.key")
+        expected = predictions(capsys, table, study.trained, "--model", "wear_net.Net")
+    (home / "wear_net.py").unlink()
+    sys.modules.pop("wear_net", None)
+    number = study.finish(study.begin(submission))
+    study.join("trusting", trusts={"alice": key})
+    study.join("wary")
+    asking, _ = study.join("asking", ask_to_trust=True)
+    study.shows(number, "1 not approved yet")
+    asking.approve("1")  # only the model
+    study.shows(number, "stored on 2 of 4")
+    study.shows(number, "1 refused")
+    for name, has_code in [("trusting", True), ("wary", False), ("asking", False)]:
+        assert any((study.place.folder / name).rglob("*.py")) == has_code
+
+    path = study.place.folder / "trusting/delivered/alice/wear"
+    for folder in (path, *path.glob("run-*")):
+        assert main(["predict", str(folder), str(table)]) == 2
+        assert "add --trust-code" in capsys.readouterr().err
+    assert "wear_net" not in sys.modules
+    assert predictions(capsys, table, path, "--trust-code") == expected
+    sys.modules.pop("wear_net", None)
+
+
+def test_the_trusted_code_of_each_model_has_its_reader(trained, tmp_path):
+    description = json.loads((trained / "predictor.json").read_text())
+    description["short_form"] = {"federated": {"reader": "wear_reader.read"}}
+    for heat in (3, 35):  # the submitter has changed the module between two nights
+        folder = tmp_path / str(heat)
+        (folder / "trusted-code").mkdir(parents=True)
+        (folder / "trusted-code/wear_reader.py").write_text(f"def read(path): return {{'heat': [{heat}]}}")
+        (folder / "predictor.json").write_text(json.dumps(description))
+        (folder / "model.npz").write_bytes((trained / "model.npz").read_bytes())
+        with pytest.raises(ValueError, match="pass that again"):
+            federated.load(folder).predict(folder)
+        scores = federated.load(folder, trust_code=True).predict_proba(folder)
+        np.testing.assert_equal(scores, federated.load(trained).predict_proba({"heat": [heat]}))
+    sys.modules.pop("wear_reader", None)
+
+
+@pytest.mark.parametrize("fleet", [{}, {"deliver_as": None, "open": True}])
+def test_a_run_that_later_sites_get_names_no_site_of_its_start(trained, monkeypatch, fleet):
+    checksums = {"clinic-north": "0a1b", "clinic-south": "2c3d"}
+    monkeypatch.setattr("roleml.hub.at_user.packing.earlier_checksums", lambda *_: checksums)
+    document = {"federated": {**TRAINING, "start_from": str(trained), "per_round": 2}}
+    submission = read_submission(write_run(trained, document, **fleet))
+    assert b"clinic-north" not in submission.pack()
+    assert trained_row_caveats(submission.study, dict(reversed(checksums.items()))) == []
+    assert trained_row_caveats(submission.study, {**checksums, "clinic-south": "4e5f"}) != []
 
 
 def test_a_site_applies_its_rules_and_follows_their_change(study):
@@ -303,7 +428,7 @@ def test_a_site_reads_only_the_files_of_its_own_offers(study, place):
 
 
 def test_a_run_without_a_model_says_so(study):
-    number = study.finish(study.begin(), files=())
+    number = study.finish(study.begin(), has_model=False)
     assert (
         study.delivery(number)
         == "the model cannot be delivered: the run has stored no model that can predict"

@@ -30,7 +30,7 @@ def store(site, offer):
     for name in offer.files:
         models.append(offer, name, b"%d" % offer.number)
         models.verify(offer, name)
-    models.complete(offer)
+    models.complete(offer, {})
     models.update_newest(offer)
 
 
