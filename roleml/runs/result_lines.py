@@ -153,6 +153,8 @@ def _describe_headline(result: RunResult) -> str:
 
 def _describe_basis(result: RunResult, basis: Basis) -> str:
     """Return words for the data of some scores, such as "on the clients' test parts"."""
+    if result.fleet is not None and basis.place == "clients" and basis.part != "test":
+        return f"on the {basis.part or 'test'} parts of only the last round's sites"
     if result.is_of_sites and (basis.place == "clients" or not result.server_has_data):
         return f"on the sites' {basis.part} parts" if basis.part else "as the sites have reported"
     if basis.place == "server":

@@ -13,9 +13,11 @@ from roleml.core.logs import logged_warnings
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.availability import Availability
 from roleml.hub.common.messages import HUB, Assignment
+from roleml.hub.execution import fleet_facts
 from roleml.hub.execution.process import RunProcess
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import FLOORS
+from roleml.library.rounds import rotation
 from roleml.runs.reading.reader import Run
 from tests.actors import DEADLINE_S, in_thread
 from tests.hub.sites import Seen, Sites
@@ -36,6 +38,8 @@ class OpenSites(Sites):
     def __init__(self, folder, patch, *, keys):
         super().__init__(folder, patch, *NAMES, keys=keys)
         patch.setattr(RunProcess, "keep_rules", lambda _: None)
+        patch.setattr(rotation, "START_S", DEADLINE_S)  # so that the machine's load changes no cohort
+        patch.setattr(fleet_facts, "ANSWER_S", DEADLINE_S)
         self.secret = "secret"
         #: is called with each site that has come to rest
         self.on_rest = lambda name: None

@@ -28,6 +28,7 @@ from roleml.library.algorithms.registry import needs_fixed_clients
 from roleml.library.data.common.options import DIVISION
 from roleml.library.data.data import Data
 from roleml.library.data.tables.formats import FORMATS
+from roleml.library.scoring.tally import OF_NUMBERS
 from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import mapping_at
@@ -99,10 +100,10 @@ def compile_for_sites(
 
 
 def _for_open_run(prepared: Prepared) -> Prepared:
-    """Return a run that no metric of the clients chooses a round for, since other sites validate each one.
+    """Return the run without a metric of the clients: they change, so their scores cannot choose a round.
 
     Raises:
-        CommandError: the algorithm needs the same clients in all rounds.
+        CommandError: the algorithm needs the same clients in all rounds, or `scores` a final test.
     """
     choices = prepared.plan.choices
     reason = needs_fixed_clients(choices.algorithm) if choices else ""
@@ -110,6 +111,12 @@ def _for_open_run(prepared: Prepared) -> Prepared:
         raise CommandError(f"this run cannot be open: its algorithm {reason}; use fedavg, fedprox or fedadam")
     path = ("roles", "server", "coordinator", "options")
     options = dict(mapping_at(prepared.config, *path))
+    by_class = [name for name in prepared.plan.options.scores or () if name not in OF_NUMBERS]
+    if by_class and options.get("evaluate_every") and not options.get("test_at_clients"):
+        raise CommandError(
+            f"this run cannot be open: only its final test would have the score {by_class[0]!r}, and it has "
+            "no test set; remove that score, or set 'test' to a share such as 0.2"
+        )
     if "metric" in prepared.plan.given or not str(options.get("metric")).startswith("clients."):
         return prepared
     del options["metric"]

@@ -25,8 +25,8 @@ _ALGORITHMS = {
     "ditto": _PERSONAL,
 }
 _CHOOSES_A_ROUND = (
-    "compares rounds, but other sites validate each round, and the server has no validation set of its "
-    "own. The result is the last model"
+    "compares rounds, but the validating sites change with each round, and the server has no validation set "
+    "of its own. The result is the last model"
 )
 #: the options of a training or of its coordinator that an open run cannot honour
 _REFUSED = {

@@ -45,7 +45,7 @@ class _Incomplete(Exception):
 def _equal_groups(clients: Sequence[RoleInstanceID], at_least: int) -> list[frozenset[RoleInstanceID]]:
     """Divide clients into the fewest groups for secure sums. Leave some out, if groups would be too small."""
     count = math.ceil(len(clients) / LARGEST_GROUP)
-    if count > 1 and len(clients) // count < at_least <= LARGEST_GROUP:
+    if count > 1 and len(clients) // count < at_least:
         count -= 1
         clients = clients[: count * LARGEST_GROUP]
     return [frozenset(clients[first::count]) for first in range(count)]
@@ -287,11 +287,12 @@ class TableServer(Role):
             UnreachableQuorumError: too many sites always fail.
         """
         at_least = min(max(rotation.sizes.at_least, self._threshold), rotation.sizes.sample)
+        smallest_group = at_least if at_least <= LARGEST_GROUP else max(self._threshold, LARGEST_GROUP // 2)
         while True:
             sample = {client for group in self.__groups for client in group}
             failed = {client for client in sample if self._failures[client] >= ATTEMPTS}
             members = sorted(sample - failed - self.clients.away())
-            if len(members) >= max(min(at_least, LARGEST_GROUP), len(sample) / 2):
+            if len(members) >= max(smallest_group, len(sample) / 2):
                 return members
             for client in sorted(failed - self._lost):
                 rotation.record_failure(client, self._why(client))
@@ -302,7 +303,7 @@ class TableServer(Role):
             while rotation.is_paused():
                 rotation.take(0)
                 rotation.wait()
-            self.__groups = _equal_groups(rotation.gather(rotation.sizes.sample, at_least), at_least)
+            self.__groups = _equal_groups(rotation.gather(rotation.sizes.sample, at_least), smallest_group)
 
     def _available(self) -> list[RoleInstanceID]:
         """Return the clients to ask. Wait while too many are offline, and raise if too many have failed."""

@@ -21,7 +21,7 @@ from roleml.library.models.parameters import apply_change
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.participation import UnreachableQuorumError
-from roleml.library.rounds.rotation import NO_SAMPLES, Rotation
+from roleml.library.rounds.rotation import LOOK_S, NO_SAMPLES, Rotation
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
@@ -214,7 +214,9 @@ class BufferedServer(Coordinator):
                 self._versions = {each: self._versions.get(each, self.version) for each in rotation.taken()}
                 self._versions |= dict.fromkeys(chosen, self.version)
                 if chosen or self.turns.busy:
-                    answer = self.turns.next(total.requests(chosen, **self.training_options(this.number)))
+                    requests = total.requests(chosen, **self.training_options(this.number))
+                    has_free_turns = self.turns.busy + len(chosen) < concurrency  # for sites that start later
+                    answer = self.turns.next(requests, timeout_s=LOOK_S if has_free_turns else None)
                     if answer is not None:
                         self._add_from_fleet(total, answer, this, rotation)
                 elif total.count >= self.least and not (rotation.is_paused() or rotation.count_free()):

@@ -109,11 +109,13 @@ class Turns:
         """Return those of these clients that have no open call."""
         return [client for client in clients if client not in self._calls.pending]
 
-    def next(self, messages: Mapping[RoleInstanceID, Message]) -> Answer | None:
+    def next(
+        self, messages: Mapping[RoleInstanceID, Message], *, timeout_s: float | None = None
+    ) -> Answer | None:
         """Begin a turn for each message, and return the answer of the next turn that ends.
 
         Return None if nobody is busy, or as soon as other clients can begin: after a missed deadline, or
-        when one comes back online.
+        when one comes back online. Also return None after `timeout_s`, which ends no turn.
         """
         if messages:
             self._calls.ask(messages)
@@ -123,7 +125,8 @@ class Turns:
                 self._began_s.update(dict.fromkeys(messages, time.monotonic()))
         if not self.busy and self._empty.issuperset(self._pool.online()):
             self._round.lost |= self._pool.away() & self._pool.all()  # so the round is repeated
-        answer = next(self._calls.until(Deadline(self._time_left_s())), None)
+        limits_s = [each for each in (self._time_left_s(), timeout_s) if each is not None]
+        answer = next(self._calls.until(Deadline(min(limits_s, default=None))), None)
         if answer is None:
             self._cancel_overdue()
             return None

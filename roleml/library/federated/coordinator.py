@@ -235,6 +235,7 @@ class FLCoordinator(BaseCoordinator):
             self._train_with_meter(partial(run_round, this))
             release_dropouts(rotation, this)
             rotation.record_success(this.answers)
+            rotation.readmit_if_needed([*this.failed, *this.empty])
             rotation.release(this.late)
             return this
 

@@ -189,15 +189,20 @@ class Rotation:
     def gather(self, count: int, at_least: int = 0) -> list[RoleInstanceID]:
         """Take up to `count` further clients for the sample, and give them time to start.
 
-        This returns fewer if no others are to be expected. For `at_least` clients, it waits up to `wait_s`.
+        This returns fewer if no others are to be expected, or if their number has not grown for `wait_s`.
+        For `at_least` clients, it waits up to `wait_s`.
         """
-        began_s = time.monotonic()
+        began_s = grown_s = time.monotonic()
+        most = 0
         while True:
             self._update(count)
             sites = self._next_in_turn(count)
             now_s = time.monotonic()
+            if len(sites) > most:
+                most, grown_s = len(sites), now_s
             expects_more = len(sites) < len(self._queue) or self.fleet.has_undecided()
-            is_growing = expects_more and now_s - self._progress_s < min(GATHER_S, self.sizes.wait_s)
+            has_news = now_s - self._progress_s < GATHER_S  # a site that comes and goes always has some
+            is_growing = expects_more and has_news and now_s - grown_s < self.sizes.wait_s
             is_too_small = len(sites) < at_least and now_s - began_s < self.sizes.wait_s
             if len(sites) == count or not (is_growing or is_too_small):
                 self._retired.update(sites)
@@ -218,6 +223,12 @@ class Rotation:
         self._failures_in_a_row += 1
         self._last_failure = f"{client.actor_name}: {reason}"
         self._count_failure(client.actor_name, reason)
+
+    def readmit_if_needed(self, clients: Iterable[RoleInstanceID]) -> None:
+        """After a round has succeeded without these clients, undo their exclusion if it pauses the run."""
+        if self.is_paused():
+            for client in clients:
+                self.excluded.pop(client.actor_name, None)
 
     def require_hope(self) -> None:
         """Raise UnreachableQuorumError if all sites seem to fail, or too few others are left."""

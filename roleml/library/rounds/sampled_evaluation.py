@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterator
 from typing import Any
 
@@ -9,17 +10,19 @@ import numpy as np
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
+from roleml.library.floors import floors, state_file
 from roleml.library.models.arrays import named
 from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.rotation import LARGEST_GROUP, Rotation
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.secure_sums import SecureSums, Total
 from roleml.library.rounds.stopping import Goal
 from roleml.library.scoring.tally import OF_NUMBERS
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import Arrays
 from roleml.shared.accounting.scopes import measuring
+from roleml.shared.replacing import replace_text
 
 #: To replace the sites that fail or have no test set, the final test asks up to this many times its sample.
 _MOST_ASKED = 2
@@ -49,8 +52,10 @@ class SampledEvaluation(Evaluation):
             return {}
 
     @measuring()
-    def test_sample(self, model: Any, goal: Goal, timeout_s: float | None) -> dict[str, Any]:
+    def test_sample(self, model: Any, goal: Goal, timeout_s: float | None, key: str) -> dict[str, Any]:
         """Let a sample of the fleet test a model, one group after the other. Return the scores of all.
+
+        A restarted server has the same `key` for the same model. It is "" without checkpoints.
 
         Raises:
             RuntimeError: no site has tested the model.
@@ -61,30 +66,55 @@ class SampledEvaluation(Evaluation):
             answers = [answer for group in sample.groups() for answer in group]
             scores = self.of_clients(answers, goal, self._role.logger)
         else:
-            scores = self._add_up_groups(sample, self._aggregation.sums)
+            scores = self._add_up_groups(sample, self._aggregation.sums, key)
         if not scores:
             raise RuntimeError("too few sites were online, or have a test set")
         return scores
 
-    def _add_up_groups(self, sample: _Sample, sums: SecureSums) -> dict[str, Any]:
+    def _add_up_groups(self, sample: _Sample, sums: SecureSums, key: str) -> dict[str, Any]:
         """Make a secure sum of each group, and return only the scores of their total."""
-        totals: list[Arrays] = []
-        testers: list[RoleInstanceID] = []
-        for answers in sample.groups():
+        total = _TotalOfGroups(key)
+        for answers in sample.groups(done=total.clients):
             try:
                 receipts = self._receipts_by_part(answers, self._role.logger).get("test", {})
-                total = sums.add_up(receipts)
+                total.add(sums.add_up(receipts))
             except (TooFewClientsError, RuntimeError) as error:
                 self._role.logger.warning("a group of sites is not in the test: %s", error)
-            else:
-                totals.append(total.values)
-                testers += total.clients
-            sample.counted = len(testers)
-        if not totals:
+            sample.counted = len(total.clients)
+        if not total.clients:
             return {}
-        common = [name for name in totals[0] if all(name in each for each in totals)]
-        overall = {name: np.sum([each[name] for each in totals], axis=0) for name in common}
-        return self._scores_of_sum(overall, "test", testers, is_complete=True)
+        return self._scores_of_sum(total.values, "test", total.clients, is_complete=True)
+
+
+class _TotalOfGroups:
+    """The total of the secure sums of a final test so far.
+
+    A hub stores it under the `key` of the tested model. So a restarted server puts no site into a second sum.
+    """
+
+    def __init__(self, key: str) -> None:
+        self.clients: list[RoleInstanceID] = []
+        self.values: Arrays = {}
+        self._key = key
+        self._file = state_file("sampled-test.json") if key and floors().is_hub else None
+        if self._file is None or not self._file.exists():
+            return
+        stored = json.loads(self._file.read_bytes())
+        if stored["key"] == key:
+            self.clients = list(map(RoleInstanceID.of, stored["clients"]))
+            self.values = {name: np.array(each) for name, each in stored["values"].items()}
+
+    def add(self, group: Total) -> None:
+        """Add the sum of a further group. Only the arrays that all groups have remain."""
+        values = group.values
+        if self.clients:
+            values = {name: each + values[name] for name, each in self.values.items() if name in values}
+        self.values = values
+        self.clients = [*self.clients, *group.clients]
+        if self._file is not None:
+            lists = {name: each.tolist() for name, each in values.items()}
+            stored = {"format": 1, "key": self._key, "clients": list(map(str, self.clients)), "values": lists}
+            replace_text(self._file, json.dumps(stored))
 
 
 class _Sample:
@@ -107,10 +137,17 @@ class _Sample:
             self._task = "evaluate-for-sum"
             self._smallest_size = max(aggregation.secure_threshold, min(self._usual_size, LARGEST_GROUP // 2))
 
-    def groups(self) -> Iterator[list[Answer]]:
-        """Yield the answers of each group. Its sites stay active until the next group is requested."""
+    def groups(self, done: Collection[RoleInstanceID] = ()) -> Iterator[list[Answer]]:
+        """Yield the answers of each group. Its sites stay active until the next group is requested.
+
+        The clients that are `done` have tested before a restart. They count, and are not asked again.
+        """
         rotation = self._rotation
         rotation.begin_sample()
+        rotation.retire(done)
+        self.counted = len(done)
+        if done and min(rotation.sizes.sample, rotation.fleet.size()) - len(done) < self._smallest_size:
+            return
         size = max(self._next_size(), self._smallest_size)
         at_least = self._smallest_size  # the first group outlasts an outage
         while size >= self._smallest_size:

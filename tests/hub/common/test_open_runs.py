@@ -51,6 +51,7 @@ def study():
         ({"algorithm": {"type": "ditto"}}, "personal model"),
         ({"patience": 3}, "'patience' compares rounds"),
         ({"metric": "f1"}, "The result is the last model"),
+        ({"scores": ["f1"], "test": 0}, "only its final test would have the score 'f1'"),
         ({"wait_for_lost": True}, "waits for particular sites"),
         ({"baselines": True}, "'baselines'"),
         ({"script": "train.py"}, "'script' keeps its state in a process"),

@@ -103,6 +103,13 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
     assert not any(name in (run.folder / "run.json").read_text(encoding="utf-8") for name in NAMES)
 
 
+def test_a_result_without_a_final_test_says_whose_scores_it_has(tmp_path, monkeypatch):
+    run, _ = OpenSites(tmp_path, monkeypatch, keys=False).run_open(training(rounds=1, test=0))
+    summary = " ".join(as_table(summary_lines(run)).split())
+    assert "on the validation parts of only the last round's sites, with the last model" in summary
+    assert "2 trained, and 0 tested" in summary
+
+
 def test_async_with_record_level_dp_gets_no_scores(tmp_path, monkeypatch):
     options = training(**LINEAR, rounds=3, architecture="async", epsilon=8, of="records")
     run, seen = OpenSites(tmp_path, monkeypatch, keys=False).run_open(options)

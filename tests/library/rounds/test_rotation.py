@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import threading
 from collections import Counter
@@ -13,10 +14,12 @@ from roleml.core.actor.actor import mailbox_of
 from roleml.core.role.exceptions import CallerError
 from roleml.library.analytics import server as table_server
 from roleml.library.analytics.table import read_columns
+from roleml.library.architectures import asynchronous
+from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.rounds import coordinating, rotation, sampled_evaluation
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.statistics.roles import StatisticsClient, StatisticsServer
-from tests.actors import DEADLINE_S, wait_until
+from tests.actors import DEADLINE_S, in_thread, wait_until
 from tests.library.rounds.fleets import TestFleet, number_of, site, with_elements
 
 SECURE = ["delta", "secure-sum"]
@@ -202,6 +205,20 @@ def test_a_site_that_always_fails_is_excluded(fleet_of):
     assert site(1) not in fleet.running
 
 
+def test_a_fleet_of_one_cohort_goes_on_without_a_site_that_always_fails(fleet_of):
+    fleet = fleet_of(3).with_rounds(3, 8)
+    fleet.on_training = failing(site(1))
+    fleet.run()
+    assert fleet.cohorts == [[site(0), site(2)]] * 8
+
+
+def test_a_fleet_of_one_cohort_ends_if_its_rounds_need_the_failing_site(fleet_of):
+    fleet = fleet_of(3).with_rounds(3, 8, at_least=3)
+    fleet.on_training = failing(site(1))
+    with pytest.raises(CallerError, match="1 of 3 always fail"):
+        fleet.run()
+
+
 @pytest.mark.parametrize("architecture", ["with_rounds", "with_turns"])
 @pytest.mark.parametrize(("size", "text"), [(3, "always fail"), (1000, "sites have all failed")])
 def test_a_run_fails_with_the_error_if_all_sites_fail(fleet_of, architecture, size, text):
@@ -336,6 +353,34 @@ def test_the_sums_of_the_final_test_are_disjoint_and_bounded(fleet_of, sums, mon
     assert all(3 <= len(group) <= 6 for group in groups)
 
 
+@pytest.mark.parametrize("groups_before", [2, 3])
+def test_a_restarted_hub_puts_no_site_into_a_second_sum_of_the_final_test(
+    fleet_of, sums, monkeypatch, tmp_path, groups_before
+):
+    monkeypatch.setenv(FLOORS, "")
+    impose(Floors(is_hub=True), tmp_path / "floors.json")
+    options = {"updates": SECURE, "test_at_clients": True}
+    sizes = {"checkpoint": tmp_path / "state", "sample": 9}
+    add = sampled_evaluation._TotalOfGroups.add
+
+    def add_and_crash(total, group):
+        add(total, group)
+        if len(sums) == 1 + groups_before:
+            in_thread(first.server.kill).result(DEADLINE_S)
+            crashed.set()
+            raise KeyError("the hub was killed")
+
+    crashed = threading.Event()
+    monkeypatch.setattr(sampled_evaluation._TotalOfGroups, "add", add_and_crash)
+    first = fleet_of(12).with_rounds(3, 1, sizes=sizes, **options)
+    first.begin()
+    assert crashed.wait(DEADLINE_S)
+    result = fleet_of(12).with_rounds(3, 1, sizes={**sizes, "resume": True}, **options).run()
+    testers = [name for group in sums[1:] for name in group]
+    assert len(testers) == len(set(testers)) == result["clients.test_loss.count"] == 9
+    assert result["clients.test_loss"] == pytest.approx(np.mean(list(map(number_of, testers))))
+
+
 @pytest.mark.parametrize("updates", [[], SECURE], ids=["plain", "secure"])
 def test_other_sites_replace_those_that_cannot_test(fleet_of, updates):
     fleet = fleet_of(40).with_rounds(3, 1, updates=updates, test_at_clients=True, sizes={"sample": 9})
@@ -369,7 +414,49 @@ def test_a_sample_does_not_wait_for_a_particular_site(fleet_of, monkeypatch):
     assert len(fleet.rotation.gather(4, at_least=3)) == 3
 
 
+def test_a_site_that_comes_and_goes_does_not_prolong_a_sample_for_ever(fleet_of, monkeypatch):
+    fleet = fleet_of(3).with_rounds(2, 1)
+    fleet.stuck = {site(2)}
+    monkeypatch.setattr(rotation, "START_S", 0)
+    fleet.online = fleet.names[:2]
+    fleet.rotation.take(0)
+    wait_until(lambda: len(fleet.rotation.spare()) == 2)
+    looks = itertools.count(1)
+    now_s = [0.0]
+    monkeypatch.setattr(rotation, "time", type("Clock", (), {"monotonic": lambda: now_s[0]}))
+
+    def come_or_go():
+        now_s[0] += 5
+        assert now_s[0] < 3600
+        fleet.online = fleet.names[: 2 + next(looks) % 2]
+
+    fleet.undecided = True
+    fleet.on_look = come_or_go
+    assert len(fleet.rotation.gather(3)) == 2
+
+
 # async
+
+
+def test_a_site_that_starts_later_does_not_wait_for_the_turn_of_another(fleet_of, monkeypatch):
+    monkeypatch.setattr(asynchronous, "LOOK_S", 0.01)
+    fleet = fleet_of(2).with_turns(2, 1)
+    fleet.stuck = {site(1)}
+    second_has_trained = threading.Event()
+    waits = []
+
+    def wait_for_the_second(name):
+        if name == site(1):
+            second_has_trained.set()
+        elif fleet.stuck:
+            fleet.stuck = set()
+            fleet.set_active(fleet.names)
+            waits.append(second_has_trained.wait(DEADLINE_S / 2))
+
+    fleet.on_training = wait_for_the_second
+    fleet.run()
+    wait_until(lambda: waits)
+    assert waits == [True]
 
 
 def test_each_turn_goes_to_a_drawn_site_that_rests_afterwards(fleet_of):
@@ -443,6 +530,14 @@ def test_statistics_add_up_disjoint_groups_of_a_sample(fleet_of, sums, monkeypat
     assert not column["clients"]
     assert column["all"]["count"] == 90
     assert column["all"]["mean"] == pytest.approx(np.mean(list(map(number_of, study["clients"]))))
+
+
+def test_the_groups_of_statistics_keep_the_threshold_if_a_cohort_is_larger(fleet_of, sums, monkeypatch):
+    monkeypatch.setattr(table_server, "LARGEST_GROUP", 4)
+    updates = [{"secure-sum": {"threshold": 4}}]
+    study = describing(fleet_of(6), updates=updates, sample=6, at_least=6).run()["statistics"]
+    assert set(map(frozenset, sums)) == {frozenset(study["clients"])}
+    assert len(study["clients"]) == 4
 
 
 def test_statistics_wait_for_the_sites_that_have_yet_to_answer_the_hub(fleet_of):
