@@ -100,6 +100,8 @@ def _captions_by_prefix(run: Run, names: list[str]) -> dict[str, str]:
         if basis.place == "server" and not has_one_source:
             element = "dataset_validation" if basis.part == "validation" else "dataset"
             captions[basis.prefix] += _dataset_suffix(run, element)
+        if basis.place == "clients" and basis.part != "test" and run.result.fleet is not None:
+            captions[basis.prefix] = f"on the {basis.part or 'test'} data of only this round's sites"
     captions["train_"] = "on the clients' training data"
     actors = mapping_at(run.description and run.description.settings, "roles")
     classes = [mapping_at(roles, run.digest.role).get("class") for roles in actors.values()]

@@ -38,7 +38,7 @@ def summary(run: Run, result: Result, *, live: bool) -> str:
         _start_time_text(run),
         progress.position,
         *_duration_texts(run, live=live),
-        counted(run.actor_count or len(run.actors or run.digest.actors), "actor"),
+        _describe_size(run),
     ]
     if run.description:
         facts.insert(0, f"run {run.description.id}")
@@ -252,3 +252,10 @@ def _omitted_classes_note(class_count: int) -> str:
     if omitted > 0:
         return f'<p class="faint">{omitted} more classes are in the record.</p>'
     return ""
+
+
+def _describe_size(run: Run) -> str:
+    """Return the number of a run's actors. An open run has no fixed ones, so count its fitting sites."""
+    if run.result.fleet is not None:
+        return counted(run.result.fleet.fitting, "fitting site")
+    return counted(run.actor_count or len(run.actors or run.digest.actors), "actor")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import json
 
 import numpy as np
@@ -99,7 +100,10 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
         CaveatKind.SITES_NOT_TESTED,
         CaveatKind.PARTIAL_SUMS_HIDDEN,
     }
-    assert "1,000 fitted the run" in write_page(run).read_text(encoding="utf-8")
+    page = html.unescape(write_page(run).read_text(encoding="utf-8"))
+    assert "1,000 fitted the run" in page
+    assert "1000 fitting sites" in page
+    assert "on the validation data of only this round's sites" in page
     assert not any(name in (run.folder / "run.json").read_text(encoding="utf-8") for name in NAMES)
 
 
