@@ -46,7 +46,7 @@ def overview_page(overview: Overview, run_filter: RunFilter = ALL_RUNS) -> str:
     rows = [_ended_row(run) for run in ended if run_filter.matches(run.state, _searchable_texts(run))]
     return (
         page_header(overview.user, figures)
-        + f'<h2>Open runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
+        + f'<h2>Current runs</h2><div class="cards">{run_cards or note("None: roleml submit FILE")}</div>'
         + f"<h2>Sites</h2>{_sites_section(devices)}"
         + ended_runs_section(run_filter, [run.state for run in ended], rows)
     )

@@ -46,7 +46,7 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     page += "".join(note(fault, "bad") for fault in record.faults())
     if change is not None:
         page += _key_change_card(change)
-    for title, group in (("Waiting for your approval", waiting), ("Open runs", others)):
+    for title, group in (("Waiting for your approval", waiting), ("Current runs", others)):
         if group:
             cards = "".join(_run_card(record, run) for run in group)
             page += f'<h2>{title}</h2><div class="cards wide">{cards}</div>'
