@@ -29,6 +29,7 @@ from roleml.hub.common.messages import (
 )
 from roleml.hub.common.order_changes import apply_changes
 from roleml.hub.common.status_text import explain_state, progress_cells, status_lines
+from roleml.hub.execution.network import Network
 from roleml.hub.ui.hub_pages import overview_page
 from roleml.library.conductor.fleet import FleetOptions
 
@@ -130,7 +131,7 @@ def test_a_site_keeps_one_order_through_start_rest_absence_and_a_restart_of_the_
     fleet.accept(HUB, *fleet.names)
     fleet.want(ticket, "pi1", "pi2")
     assert fleet.working(ticket) == ["pi1", "pi2"]
-    assert vars(fleet.order("pi1", ticket)) == vars(replace(first, rests=False))
+    assert vars(fleet.order("pi1", ticket)) == vars(replace(first, rests=False, secret=ticket.secret))
     fleet.want(ticket, "pi3")
     fleet.advance(1e6)
     assert vars(fleet.order("pi1", ticket)) == vars(first)
@@ -141,6 +142,35 @@ def test_a_site_keeps_one_order_through_start_rest_absence_and_a_restart_of_the_
     assert restarted.tickets[1].state == "running"
     assert vars(restarted.order("pi1", ticket)) == vars(first)
     assert restarted.order(HUB, ticket) == fleet.order(HUB, ticket)
+    assert restarted.order(HUB, ticket).secret == fleet.order(HUB, ticket).secret
+
+
+def test_only_a_site_that_has_accepted_the_run_and_is_drawn_can_name_its_events():
+    fleet = Fleet(6)
+    ticket = fleet.submit()
+    fleet.tell("pi3", verdicts={ticket.token: "its owner has declined the run"})
+    fleet.tell("pi4", verdicts={}, unapproved=[ticket.token])
+    fleet.tell("pi5", verdicts={})
+    fleet.want(ticket, "pi1", "pi2", "pi3", "pi4", "pi5")
+
+    def names_at_broker(machine):
+        network = Network("embedded://", fleet.order(machine, ticket), [])
+        return {network.suffix, network.session("server")}
+
+    of_server = names_at_broker(HUB)
+    assert [name for name in fleet.names if names_at_broker(name) & of_server] == ["pi1", "pi2"]
+    assert names_at_broker("pi1") == of_server
+
+
+def test_a_run_that_is_not_open_has_no_secret_beside_its_token():
+    """A 1.0.0 site makes the names at the broker from the token alone."""
+    fleet = Fleet(2)
+    ticket = fleet.submit(open=False)
+    assert (ticket.state, fleet.order(HUB, ticket).secret, fleet.order("pi1", ticket).secret) == (
+        "running",
+        "",
+        "",
+    )
 
 
 def test_a_resting_site_is_idle():
@@ -329,6 +359,26 @@ def test_a_later_open_run_leaves_an_earlier_run_the_sites_for_which_it_waits():
     fleet.submit(open=False, devices="pi1", at_least=1)
     fleet.submit(open=False, devices="pi[12]")
     assert fleet.availability(fleet.submit()).sites == ["pi3", "pi4", "pi5"]
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+@pytest.mark.parametrize("max_runs", [1, 2])
+def test_an_overtaken_run_takes_the_sites_of_an_open_run_only_if_the_hub_has_room(is_open, max_runs):
+    fleet = Fleet(3)
+    fleet.tell(HUB, max_runs=max_runs)
+    earlier = fleet.queue(open=is_open, at_least=3)
+    later = fleet.queue()
+    fleet.tell("pi3", unapproved=[earlier.token])
+    fleet.tell("pi3", verdicts={later.token: ""})
+    fleet.accept(HUB, "pi1", "pi2")
+    fleet.want(later, "pi1", "pi2")
+    assert (earlier.state, later.state) == ("queued", "running")
+    fleet.tell("pi3", unapproved=[], verdicts={earlier.token: "", later.token: ""})
+    assert fleet.availability(later).sites == (fleet.names if max_runs == 1 else [])
+    if max_runs == 1:
+        fleet.end(later, "finished", "", 0.0)
+    fleet.want(later)
+    assert earlier.state == "running"
 
 
 @pytest.mark.parametrize(
