@@ -365,9 +365,8 @@ def floors_of_sums(settings: DeviceSettings, run: Proposal) -> Floors:
     required = (settings.requires or Requirements()).secure_sum
     steps = [{"secure-sum": dict(run.secure_sum or {})}]
     if run.is_open and run.secure_sum is not None:  # the owner has read that number
-        return Floors(
-            steps=steps, sites=required.sites if required else 0, threshold=run.smallest_sum(settings)
-        )
+        smallest = run.smallest_sum(settings)
+        return Floors(steps=steps, sites=required.sites if required else smallest, threshold=smallest)
     if required:
         return Floors(steps=steps, sites=required.sites, threshold=_required_threshold(required))
     return Floors()

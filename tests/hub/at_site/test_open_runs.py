@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
+from roleml.core.role.exceptions import CallerError
 from roleml.hub.common.availability import Availability
 from roleml.hub.common.messages import ANY_SITE, HUB, TIME_IS_UP, Assignment
 from roleml.hub.common.site_use import Use
@@ -19,6 +20,8 @@ from roleml.hub.execution.supervisor import BEGAN, DECLARED, MOST_CRASHES, SUBMI
 from roleml.hub.site_rules.enforcement import floors_for, floors_of_sums
 from roleml.hub.site_rules.policy import proposal_of
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.library.analytics.client import TableClient
+from roleml.library.floors import FLOORS, impose
 from tests.hub.at_site import test_owner
 from tests.hub.execution import test_supervisor
 from tests.hub.sites import network_run
@@ -69,6 +72,16 @@ def test_the_process_of_a_site_keeps_the_smallest_sum_whatever_the_server_asks(f
     site.offer(open_run(updates=[{"secure-sum": {"threshold": 3}}]))
     floors = floors_of(site.settings, proposal_of(site.settings, ACTIVE, Submission.unpack(site.packed["1"])))
     assert (floors.threshold, floors.steps) == (3, [{"secure-sum": {"threshold": 3}}])
+
+
+def test_a_site_that_has_approved_sums_answers_no_plain_question_of_the_statistics(monkeypatch):
+    site = test_owner.Site()
+    site.offer(open_run(updates="secure-sum"))
+    run = proposal_of(site.settings, ACTIVE, Submission.unpack(site.packed["1"]))
+    monkeypatch.setenv(FLOORS, "")
+    impose(floors_of_sums(site.settings, run), Path("floors.json").absolute())
+    with pytest.raises(CallerError, match="only secure sums"):
+        TableClient().require_plain()
 
 
 def test_a_site_refuses_cohorts_below_its_rule_however_large_the_fleet_is():
