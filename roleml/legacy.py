@@ -357,6 +357,10 @@ MOVED: dict[str, str] = {
 
 #: old path of a name in a module -> its current path
 RENAMED: dict[str, str] = {
+    "roleml.hub.at_hub.schedule.SILENT_S": "roleml.hub.at_hub.member.SILENT_S",
+    "roleml.hub.at_hub.schedule.SLOWEST_BYTES_PER_S": "roleml.hub.at_hub.member.SLOWEST_BYTES_PER_S",
+    "roleml.hub.execution.supervisor.BROKER": "roleml.hub.execution.job.BROKER",
+    "roleml.hub.execution.supervisor.JOB": "roleml.hub.execution.job.JOB",
     "roleml.library.compat.validation_data": "roleml.library.rounds.validation_data.validation_data",
     "roleml.library.data.counting.counted": "roleml.library.data.generic.counting.with_sample_counter",
     "roleml.library.data.data._collect_streams": "roleml.library.data.divided_data._collect_streams",

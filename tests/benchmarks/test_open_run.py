@@ -13,7 +13,7 @@ import pytest
 from benchmarks.hub import open_run
 from benchmarks.hub.changing_fleet import perceptron, warm_starts
 from benchmarks.hub.changing_fleet.figures import Figures, Link, Plan, QuietTraffic, sites_with_update
-from roleml.hub.execution.supervisor import BROKER
+from roleml.hub.execution.job import BROKER
 
 PLAN = Plan(
     1000, 10, 40, 100, is_secure=False, turnover=0.025, vanish_every=4, settle_s=60, cold_starts=False

@@ -22,7 +22,7 @@ from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import HUB, Assignment
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution import network, process, server
-from roleml.hub.execution.supervisor import BROKER, SUBMISSION, Job
+from roleml.hub.execution.job import BROKER, SUBMISSION, Job
 from roleml.hub.site_rules.enforcement import check_rules
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings

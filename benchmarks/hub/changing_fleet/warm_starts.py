@@ -18,7 +18,7 @@ import psutil
 
 from benchmarks import ROOT
 from benchmarks.hub.changing_fleet.perceptron import SITE
-from roleml.hub.execution.supervisor import BROKER
+from roleml.hub.execution.job import BROKER
 from tests.warm import stand_in
 
 #: The file that gets a line with the site and the process id at each start of a run's process.

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from roleml.hub.at_hub.schedule import Ticket
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.record import Line, Record

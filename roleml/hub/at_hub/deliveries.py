@@ -14,7 +14,8 @@ from pathlib import Path
 from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.delivery import Delivery
 from roleml.hub.at_hub.download_turns import DownloadTurns
-from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.schedule import Schedule
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.delivery import FETCHING, Offer
 from roleml.hub.common.messages import CheckIn
 from roleml.hub.common.submission import Packed

@@ -10,7 +10,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from roleml.hub.at_hub.schedule import Member, Ticket
+from roleml.hub.at_hub.member import Member
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.delivery import (
     FAILED,
     FETCHING,

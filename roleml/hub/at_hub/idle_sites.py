@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from roleml.hub.at_hub.schedule import Member
+from roleml.hub.at_hub.member import Member
 from roleml.hub.common.messages import HUB, IDLE_S, LONGEST_IDLE_S, Orders
 
 

@@ -26,8 +26,9 @@ from roleml.hub.at_hub.deliveries import Deliveries
 from roleml.hub.at_hub.idle_sites import IdleSites
 from roleml.hub.at_hub.key_directory import KeyDirectory
 from roleml.hub.at_hub.record_gaps import mark_gaps
-from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.store import State, Store
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.unused_passwords import UnusedPasswords
 from roleml.hub.at_hub.views import device_views, hub_pause, run_view
 from roleml.hub.common.messages import (

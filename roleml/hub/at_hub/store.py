@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Protocol
 
-from roleml.hub.at_hub.schedule import Ticket
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import OPEN, from_mapping
 from roleml.hub.common.submission import MOST_BYTES, Packed

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from roleml.hub.at_hub.consent import describe_missing_consent
-from roleml.hub.at_hub.schedule import Schedule, Ticket, sort_naturally
+from roleml.hub.at_hub.schedule import Schedule, sort_naturally
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.common.checksums import changed_data_warning
 from roleml.hub.common.messages import HUB, IDLE_S, OPEN, Activity, DeviceView, FleetCounts, RunView
 from roleml.library.caveats import Caveat, CaveatKind, SiteAbsence, merge_caveats

@@ -14,7 +14,7 @@ from pathlib import Path
 from roleml.core.role.base import Role
 from roleml.hub.common.messages import HUB_ROLE, LARGEST_PIECE_BYTES, Assignment
 from roleml.hub.common.submission import Packed, Submission
-from roleml.hub.execution.supervisor import SUBMISSION
+from roleml.hub.execution.job import SUBMISSION
 from roleml.shared.spool import moved_to_disk
 
 #: A piece should take this long at the rate of the last one. The first takes 8 s at 256 kbit/s.

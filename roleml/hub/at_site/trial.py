@@ -17,7 +17,7 @@ from pathlib import Path
 
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import Packed
-from roleml.hub.execution.supervisor import JOB, SUBMISSION, Job, process_environment
+from roleml.hub.execution.job import JOB, SUBMISSION, Job, process_environment
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest

@@ -20,8 +20,8 @@ from roleml.hosting.foreground import FAILED
 from roleml.hub.common.submission import Submission
 from roleml.hub.execution.activity import Reporter
 from roleml.hub.execution.format_survey import FormatDescriber
+from roleml.hub.execution.job import SUBMISSION, Job
 from roleml.hub.execution.process import RunProcess
-from roleml.hub.execution.supervisor import SUBMISSION, Job
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.library.analytics.labels import labels_in
 from roleml.library.analytics.table import ClientTable

@@ -12,9 +12,9 @@ from roleml.experiments.commands import conduct, conductor_of
 from roleml.experiments.experiment import CONDUCTOR
 from roleml.hub.common.submission import Study
 from roleml.hub.execution.fleet_facts import FleetFacts
+from roleml.hub.execution.job import Job
 from roleml.hub.execution.open_fleet import OpenFleet
 from roleml.hub.execution.server import HURRIED_S, Server
-from roleml.hub.execution.supervisor import Job
 from roleml.hub.site_rules.caveats import rare_value_caveats, trained_row_caveats
 from roleml.library.caveats import Caveat
 from roleml.library.recorder.logs import LogLine

@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from roleml.hub.at_hub.idle_sites import IdleSites
-from roleml.hub.at_hub.schedule import SILENT_S, Schedule
+from roleml.hub.at_hub.member import SILENT_S
+from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.views import device_views
 from roleml.hub.at_site.check_in_times import check_in_interval_s
 from roleml.hub.at_site.device import Device

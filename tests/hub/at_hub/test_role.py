@@ -93,7 +93,7 @@ class Place(Actors):
 @pytest.fixture
 def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
     monkeypatch.setattr("roleml.hub.at_hub.role.TICK_S", 0.02)
-    monkeypatch.setattr("roleml.hub.at_hub.schedule.SILENT_S", 2 * DEADLINE_S)
+    monkeypatch.setattr("roleml.hub.at_hub.member.SILENT_S", 2 * DEADLINE_S)
     monkeypatch.setattr("roleml.hub.at_user.client.POLL_S", 0.01)
     place = Place(tmp_path)
     yield place

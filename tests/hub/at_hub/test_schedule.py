@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
-from roleml.hub.at_hub.schedule import RETURN_S, SILENT_S, Schedule, Ticket
+from roleml.hub.at_hub.member import SILENT_S
+from roleml.hub.at_hub.schedule import RETURN_S, Schedule
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.common.messages import HUB, Activity, CheckIn, SiteDescription, from_mapping
 from roleml.hub.common.status_text import explain_state

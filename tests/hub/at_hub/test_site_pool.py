@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 from roleml.hub.at_hub.audience import SiteAudience
 from roleml.hub.at_hub.consent import sites_in_dispute
 from roleml.hub.at_hub.idle_sites import IdleSites
-from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.site_pool import TOO_OLD
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.at_user.watching import watch
 from roleml.hub.common.availability import Availability

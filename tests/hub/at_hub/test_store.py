@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from roleml.hub.at_hub.schedule import Ticket
 from roleml.hub.at_hub.store import Folder, State, Store
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.messaging.rabbitmq.admin.shelf import Shelf
 from roleml.messaging.rabbitmq.topology import is_task_key

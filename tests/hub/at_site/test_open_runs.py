@@ -7,6 +7,7 @@ import re
 import signal
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +17,8 @@ from roleml.hub.common.availability import Availability
 from roleml.hub.common.messages import ANY_SITE, HUB, TIME_IS_UP, Assignment
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
-from roleml.hub.execution.supervisor import BEGAN, DECLARED, MOST_CRASHES, SUBMISSION, Supervisor
+from roleml.hub.execution.job import BEGAN, DECLARED, SUBMISSION
+from roleml.hub.execution.supervisor import MOST_CRASHES, Supervisor
 from roleml.hub.site_rules.enforcement import floors_for, floors_of_sums
 from roleml.hub.site_rules.policy import proposal_of
 from roleml.hub.site_rules.site_record import SiteRecord
@@ -81,7 +83,7 @@ def test_a_site_that_has_approved_sums_answers_no_plain_question_of_the_statisti
     monkeypatch.setenv(FLOORS, "")
     impose(floors_of_sums(site.settings, run), Path("floors.json").absolute())
     with pytest.raises(CallerError, match="only secure sums"):
-        TableClient().require_plain()
+        TableClient.require_plain(Mock(has_keys=False, require=TableClient().require))
 
 
 def test_a_site_refuses_cohorts_below_its_rule_however_large_the_fleet_is():

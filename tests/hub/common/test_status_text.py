@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from roleml.hub.at_hub.schedule import Schedule, Ticket
+from roleml.hub.at_hub.schedule import Schedule
+from roleml.hub.at_hub.ticket import Ticket
 from roleml.hub.at_hub.views import device_views, run_view
 from roleml.hub.common.messages import HUB, Activity, CheckIn, DeviceView, Overview, RunView
 from roleml.hub.common.status_text import (

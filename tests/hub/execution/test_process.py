@@ -17,7 +17,7 @@ from roleml.experiments.outcome import Outcome
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
 from roleml.hub.execution import process, server
-from roleml.hub.execution.supervisor import BROKER, JOB, SUBMISSION, Job
+from roleml.hub.execution.job import BROKER, JOB, SUBMISSION, Job
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.federated.coordinator import FLCoordinator

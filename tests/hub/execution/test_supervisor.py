@@ -20,7 +20,8 @@ from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
-from roleml.hub.execution.supervisor import BROKER, DECLARED, END, JOB, SUBMISSION, Job, Supervisor
+from roleml.hub.execution.job import BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError

@@ -1,0 +1,89 @@
+"""The lasting state of a submitted run, which the hub stores in its queue and its archive."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass, field
+
+from roleml.hub.common.messages import (
+    Activity,
+    FleetCounts,
+)
+from roleml.library.conductor.fleet import FleetOptions
+
+
+def new_token() -> str:
+    """Return 128 random bits, as letters and digits."""
+    return secrets.token_hex(16)
+
+
+@dataclass
+class Ticket:
+    """The lasting state of a submitted run. Times are in seconds since 1970."""
+
+    number: int
+    owner: str
+    name: str
+    #: the digest of the submission, which tells a redelivery from a new run
+    digest: str
+    fleet: FleetOptions
+    #: the actors that need a site; empty if each site is a client under its own name
+    actors: list[str]
+    token: str = field(default_factory=new_token)
+    state: str = "queued"
+    reason: str = ""
+    began: float | None = None
+    ended: float | None = None
+    hosts: dict[str, str] = field(default_factory=dict)
+    waits: bool = True
+    refusals: dict[str, str] = field(default_factory=dict)
+    #: the server's last activity, and the number of sites at work, once the run has ended
+    last: Activity = field(default_factory=Activity)
+    present: int = 0
+    #: the user who has stopped the run
+    stopped_by: str = ""
+    #: the sites whose data have changed during the run
+    changed_data: list[str] = field(default_factory=list)
+    #: see `Assignment.labelled`
+    labelled: dict[str, list[str]] = field(default_factory=dict)
+    submitted: float | None = None
+    #: the last error of each site that has failed in every round
+    failures: dict[str, str] = field(default_factory=dict)
+    #: the sites that it began without, each with those that had not accepted its key
+    left_out: dict[str, list[str]] = field(default_factory=dict)
+    #: the lines such as "note: ..." and "warning: ..." that the submitter has seen before the run
+    notes: list[str] = field(default_factory=list)
+    #: see `Assignment.min_counts`
+    min_counts: dict[str, int] = field(default_factory=dict)
+    #: see `Assignment.submission_bytes`
+    submission_bytes: int = 0
+    #: the fitting sites that it has begun without, and those that it has ended without: see `SiteAbsence`
+    began_without: dict[str, str] = field(default_factory=dict)
+    ended_without: dict[str, str] = field(default_factory=dict)
+    #: see `smaller_run_advice`
+    smaller_run: str = ""
+    #: the sites of a run with `fleet.open`, once it has ended
+    last_counts: FleetCounts | None = None
+    #: after a run with `deliver_as`, a text that says how many sites have its model
+    delivery: str = ""
+    #: see `Assignment.secret`
+    secret: str = ""
+
+    def __post_init__(self) -> None:
+        if self.fleet.open and not self.secret:
+            self.secret = new_token()
+
+    @property
+    def needed(self) -> int:
+        """The least number of sites with which the run can start or go on."""
+        return self.fleet.at_least or len(self.actors) or 1
+
+    def begin_again(self) -> None:
+        """Queue the run under a new token, so that sites discard their parts of it."""
+        self.state = "queued"
+        self.token = new_token()
+        self.hosts = {}
+        self.waits = True
+        self.failures = {}
+        self.min_counts = {}
+        self.began_without = {}

@@ -1,0 +1,71 @@
+"""The contract between a supervisor and the process of a run: files, variables, signals and exit codes."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from roleml.hub.common.formats import checked_content
+from roleml.hub.common.messages import Assignment, from_mapping
+from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
+from roleml.library.floors import LOADER_WORKERS
+from roleml.shared.launchers import SITE_LAUNCHER
+
+#: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
+JOB = "job.json"
+SUBMISSION = "submission"
+DECLARED = "declared.txt"
+#: The time of this file is the start of the part's first process, if the site has `max_seconds`.
+BEGAN = "began"
+#: A server that finds this file only saves the best model so far.
+STOPPED = "stopped"
+#: The variable with the broker's URL, which may have a password.
+BROKER = "ROLEML_RUN_BROKER"
+#: The signal for the end of a run. After SIGTERM, the run continues in another process.
+END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # a user on Windows imports this module too
+#: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
+NO_LOGIN = 77
+NO_QUEUES = 78
+
+
+@dataclass(frozen=True)
+class Job:
+    """The input of a part's process."""
+
+    assignment: Assignment
+    settings: DeviceSettings
+    #: the folder for its files, which remains after the run
+    results: str
+    #: the machine's secret for checksums of its data: see `site_checksum`
+    secret: str = ""
+
+    @staticmethod
+    def read(folder: Path) -> Job:
+        """Return the job in the folder of a part. Raises CommandError if it has a later format."""
+        file = folder / JOB
+        return from_mapping(Job, checked_content(json.loads(file.read_text(encoding="utf-8")), file))
+
+    def write(self, folder: Path) -> None:
+        """Store the job in the folder of a part."""
+        (folder / JOB).write_text(json.dumps(asdict(self)), encoding="utf-8")
+
+
+def process_environment(settings: DeviceSettings, machine_folder: Path, broker: str) -> dict[str, str]:
+    """Return the environment variables for the process of a run, which connects to the URL `broker`."""
+    environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
+    environment.pop("ROLEML_BROKER", None)
+    environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
+    environment[SITE_LAUNCHER] = settings.launcher or ""
+    if settings.sites:
+        environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)
+    if environment.get("ROLEML_KEYS"):
+        environment["ROLEML_KEYS"] = os.path.abspath(environment["ROLEML_KEYS"])
+    if settings.loader_workers is not None:
+        environment[LOADER_WORKERS] = str(settings.loader_workers)
+    if settings.threads:
+        for library in ("OMP", "OPENBLAS", "MKL"):
+            environment[f"{library}_NUM_THREADS"] = str(settings.threads)
+    return environment
