@@ -10,8 +10,9 @@ There are two shortcuts. The sites' processes, also those of the run, are forked
 the imports. And the hub has all signing keys from the beginning, as if each site had been online once.
 
 The model is a NumPy perceptron of 204 kB. Each site has 200 of 4,000 images of MNIST, which needs the extra
-`mnist`. The accuracy is that on 1,000 other images. A relay counts all bytes to the run's processes as
-downloads. The broker counts the bytes of idle and resting sites, in both directions.
+`mnist`. The accuracy is that on 1,000 other images, and the simulation has the data of 100 sites. A relay
+counts all bytes to the run's processes as downloads. The broker counts the bytes of idle and resting sites,
+in both directions.
 
 A third run, plain and with a tenth of the sites, shows which costs grow with the fleet. With 1,000 sites,
 the machine needs about 14 GB of free memory.

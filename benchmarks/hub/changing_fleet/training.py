@@ -22,6 +22,8 @@ from roleml import federated
 #: A site has enough images of each digit for the rule `min_count`, also in its validation and test sets.
 IMAGES_PER_DIGIT = 20
 MODEL_BYTES = sum(each.nbytes for each in perceptron.Perceptron().get_params().values())
+#: The simulation draws its cohorts from so many sites. They have nearly all images, and more only cost time.
+SIMULATED_SITES = 100
 DEADLINE_S = 60
 HELD_OUT = "held-out.npz"
 
@@ -83,8 +85,8 @@ def train_on_sites(folder: Path, plan: Plan) -> float:
 
 
 def simulate(folder: Path, plan: Plan) -> float:
-    """Return the accuracy of a plain simulation with all sites."""
-    files = [str(data_file(folder, name)) for name in plan.names]
+    """Return the accuracy of a plain simulation with the same cohort size."""
+    files = [str(data_file(folder, name)) for name in plan.names[:SIMULATED_SITES]]
     # Without a choice among the rounds, it returns the last model, as an open run does.
     return _train(folder, plan, data=files, validate_every=plan.rounds)
 
