@@ -37,7 +37,7 @@ def site_page(record: SiteRecord, run_filter: RunFilter = ALL_RUNS) -> str:
     ended = [run for run in reversed(runs) if not run.is_open]
     change = pending_key_change(record.folder)
     figures = {
-        "waiting for you": len(waiting) + (change is not None),
+        "waiting for you": len(waiting) + (change is not None and not change.only_removes),
         "running": sum(run.state == "running" for run in runs),
         "ended": len(ended),
         "sent in all": size(sum(run.nbytes for run in runs)),
@@ -132,9 +132,12 @@ def _keys_in_use_card(keys: KeysInUse) -> str:
 
 
 def _key_change_card(change: KeyChange) -> str:
-    """Return the HTML that asks for the owner's consent to new keys."""
+    """Return the HTML that asks for the owner's consent to new keys, or offers to drop removed ones."""
+    title = (
+        "Removed keys, for which no run waits" if change.only_removes else "Keys that wait for your consent"
+    )
     return (
-        '<h2>Keys that wait for your consent</h2><div class="card">'
+        f'<h2>{title}</h2><div class="card">'
         + labelled_list([("sites", change.summary), ("fingerprint", change.fingerprint)])
         + f'<form class="row" method="post" action="keys?fingerprint={escape(change.fingerprint)}">'
         + note("The hub could forge keys. First compare the fingerprint with the other sites, as by phone.")
