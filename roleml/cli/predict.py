@@ -69,9 +69,10 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
     from roleml.federated.loading import load
     from roleml.library.frameworks.stored_code import MissingCodeError
     from roleml.runs.finding import LAST, find_folder
-    from roleml.runs.newest_model import TRUSTED_CODE, newest_model_in
+    from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in
     from roleml.shared.named import UNSAVED
 
+    check_delivered_path(Path(arguments.folder))
     folder = find_folder(arguments.folder)
     try:
         predictor = load(

@@ -15,7 +15,7 @@ from roleml.library.prediction.predictor import Predictor
 from roleml.library.prediction.saved import needs_model, predictor_of
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, PREDICTOR
-from roleml.runs.newest_model import TRUSTED_CODE, newest_model_in
+from roleml.runs.newest_model import TRUSTED_CODE, check_delivered_path, newest_model_in
 from roleml.runs.notes import RunNotes
 from roleml.runs.run import Run
 from roleml.shared.collections.nested import value_at
@@ -60,6 +60,7 @@ def load(
         CommandError: there is no such run, or it has no model that predicts.
         ValueError: the run needs `model` or other code, or the model is not that of the run.
     """
+    check_delivered_path(Path(run))
     folder = newest_model_in(find_folder(run))
     if folder.is_file():  # the model
         folder = folder.parent

@@ -6,13 +6,17 @@ import re
 from pathlib import Path
 
 from roleml.shared.replacing import replace_text
+from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
 NEWEST = "newest.txt"
+#: the folder of a site that has `USER/NAME/` for each delivered model
+DELIVERED = "delivered"
 #: the folder beside a delivered model with the modules of its run, if the site trusts them
 TRUSTED_CODE = "trusted-code"
 #: the name of a model's folder
 MODEL_FOLDER = re.compile(r"run-[0-9]{1,18}-[0-9a-f]{8}")
+_MOST_NAMED_MODELS = 10
 
 
 def set_newest_model(model_folder: Path) -> None:
@@ -33,3 +37,15 @@ def newest_model_in(folder: Path) -> Path:
     if not (MODEL_FOLDER.fullmatch(name) and (folder / name).is_dir()):
         raise CommandError(f"{file} does not name a model in its folder; name one of the folders beside it")
     return folder / name
+
+
+def check_delivered_path(path: Path) -> None:
+    """Raise CommandError with a site's delivered models, if a path among them is mistyped or too short."""
+    root = next((each for each in (path, *path.parents) if each.name == DELIVERED), None)
+    if root is None:
+        return
+    models = sorted(file.parent for file in root.glob(f"*/*/{NEWEST}"))
+    is_too_short = path == root or any(model.parent == path for model in models)
+    if models and (is_too_short or not path.exists()):
+        names = some_of(list(map(str, models)), _MOST_NAMED_MODELS)
+        raise CommandError(f"{path} is not a model; name one of the delivered models: {names}")

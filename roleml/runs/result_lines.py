@@ -67,10 +67,8 @@ def participation_lines(result: RunResult) -> Iterator[Line]:
 
 
 def fleet_lines(fleet: FleetSummary) -> Iterator[Line]:
-    """Yield how many sites of an open run have fitted, trained and tested, and why others were absent."""
-    text = (
-        f"{fleet.fitting:,} fitted the run, {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
-    )
+    """Yield how many sites an open run had, how many trained and tested, and why others were absent."""
+    text = f"{fleet.fitting:,} in the fleet; {fleet.trained:,} trained, and {fleet.tested:,} tested the model"
     if fleet.tested:
         text += f" (sample_size {fleet.sample_size:,})"
     yield "sites", f"{text}; those that are often online weigh more"

@@ -35,6 +35,8 @@ from roleml.shared.usage import CommandError
 Step = tuple[str, str]
 #: More new sites than this share one step.
 _MOST_SITE_STEPS = 10
+#: the end of the command for a site whose rules name no data
+_DATA_FLAG = " --data PATH"
 
 
 def update_study(arguments: argparse.Namespace) -> None:
@@ -83,7 +85,8 @@ def update_study(arguments: argparse.Namespace) -> None:
         elif name in named or name in without_file:
             (site_steps if name in members.devices else steps).append(first_step)
     if len(site_steps) > _MOST_SITE_STEPS:
-        site_steps = [(f"on each of {len(site_steps)} sites", f"roleml join NAME{SUFFIX} --data PATH")]
+        flag = _DATA_FLAG if any(text.endswith(_DATA_FLAG) for _, text in site_steps) else ""
+        site_steps = [(f"on each of {len(site_steps)} sites", f"roleml join NAME{SUFFIX}{flag}")]
     steps = site_steps + steps
     for name in members.removed:
         (folder / f"{name}{SUFFIX}").unlink(missing_ok=True)
@@ -182,7 +185,8 @@ def _write_invitation(
     """Write the invitation of a site or a user, and return the first step of a new holder."""
     if name in members.devices:
         written = invite_device(folder, name, login, members.devices, rules)
-        return f"on {name}", f"roleml join {written.name} --data PATH"
+        flag = "" if rules.get("data") else _DATA_FLAG
+        return f"on {name}", f"roleml join {written.name}{flag}"
     pages = f"{str(broker.api).removesuffix('api')} as {broker.public.vhost}.{name}"
     hint = f"With this password, you can watch the broker at {pages}" if name in members.admins else None
     return f"for {name}", f"roleml submit FILE --broker {invite_user(folder, name, login, hint).name}"

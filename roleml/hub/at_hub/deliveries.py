@@ -16,7 +16,7 @@ from roleml.hub.at_hub.delivery import Delivery
 from roleml.hub.at_hub.download_turns import DownloadTurns
 from roleml.hub.at_hub.schedule import Schedule
 from roleml.hub.at_hub.ticket import Ticket
-from roleml.hub.common.delivery import FETCHING, Offer
+from roleml.hub.common.delivery import FETCHING, UNDELIVERABLE, Offer
 from roleml.hub.common.messages import CheckIn
 from roleml.hub.common.submission import Packed
 
@@ -67,7 +67,7 @@ class Deliveries:
         except (OSError, ValueError) as error:
             reason = describe(error) if isinstance(error, OSError) else str(error)
             logger.warning("the model of run %d cannot be delivered: %s", ticket.number, reason)
-            self._added[ticket.number] = f"the model cannot be delivered: {reason}"
+            self._added[ticket.number] = f"{UNDELIVERABLE}: {reason}"
             shutil.rmtree(folder, ignore_errors=True)
 
     def advance(self, is_user: Callable[[str], bool], *, has_new_settings: bool) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import textwrap
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -147,7 +148,8 @@ class Delivery:
         texts = [f"the model {self.offer.name} is stored on {stored} of {counted(len(sites), 'site')}"]
         causes = counts.most_common()
         for receipt, count in causes[:_MOST_CAUSES]:
-            reason = f" ({receipt.reason[:_LONGEST_REASON]})" if receipt.reason else ""
+            shortened = textwrap.shorten(receipt.reason, _LONGEST_REASON, placeholder=" ...")
+            reason = f" ({shortened})" if shortened else ""
             texts.append(f"{count} {_LABELS.get(receipt.state, _UNABLE.state)}{reason}")
         if causes[_MOST_CAUSES:]:
             texts.append(f"{sum(count for _, count in causes[_MOST_CAUSES:])} with other reasons")

@@ -21,7 +21,7 @@ from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
 from roleml.runs.folder import PREDICTOR
-from roleml.runs.newest_model import MODEL_FOLDER, TRUSTED_CODE, set_newest_model
+from roleml.runs.newest_model import DELIVERED, MODEL_FOLDER, TRUSTED_CODE, set_newest_model
 from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.usage import CommandError
 
@@ -33,7 +33,7 @@ _ORIGIN = "delivery.json"
 
 def delivered_folder(site_folder: Path, owner: str, name: str) -> Path:
     """Return the folder with a user's models of one name. As a run's folder, it stands for the newest."""
-    return site_folder / "delivered" / owner / name
+    return site_folder / DELIVERED / owner / name
 
 
 def check_offer(offer: Offer) -> None:
@@ -54,7 +54,7 @@ class DeliveredModels:
 
     def __init__(self, site_folder: Path) -> None:
         self._site_folder = site_folder
-        self._drafts = site_folder / "delivered" / ".drafts"
+        self._drafts = site_folder / DELIVERED / ".drafts"
 
     def folder_of(self, offer: Offer) -> Path:
         """Return the folder of an offer's model. It exists only if the model is complete."""

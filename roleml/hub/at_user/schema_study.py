@@ -13,6 +13,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.runs.statistics.text import describe_incomplete_sites
 from roleml.shared.usage import CommandError
 
 OWN_SCHEMA = "add 'schema: !include schema.json'; a site makes that file with: roleml data ITS_DATA --json"
@@ -83,6 +84,8 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         CommandError: the study lacks a column or the classes.
     """
     options = without_empty(options)
+    if incomplete := describe_incomplete_sites(study):
+        notes.say(f"warning: the study leaves out {incomplete}; a site that lacks an input cannot train")
     columns = {key_of(name): {**column, "name": name} for name, column in study["columns"].items()}
 
     def columns_named_in(option: str) -> list[Any]:

@@ -12,6 +12,7 @@ from typing import Protocol
 from roleml.hub.at_user.client import HubClient
 from roleml.hub.at_user.downloads import RunWarnings
 from roleml.hub.at_user.own_transfers import transfer_interval_s
+from roleml.hub.common.delivery import UNDELIVERABLE
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.status_text import explain_state, progress_cells
 from roleml.library.caveats import SiteAbsence
@@ -36,6 +37,7 @@ class Say(Protocol):
 def watch(client: HubClient, number: int, say: Say) -> RunView:
     """Show each change of a run, its warnings, and the sites that it waits for. Return its final state."""
     view = None
+    has_seen_it_open = False
     shown_status: object = ()
     shown_position = ""
     shown_lines: list[str] = []
@@ -51,6 +53,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
                 shown_status = None
                 shown_lines = []
                 continue
+            has_seen_it_open |= view.state in OPEN
             # the warnings of a failed run would repeat its error
             if view.state != "failed" and (view.state not in OPEN or monotonic() > logs_due_s):
                 with suppress(MsgConnectionError):  # the next turn says so
@@ -72,8 +75,11 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
             shown_status = status
             shown_position = view.position
     assert view is not None
-    if view.delivery:
-        say(view.delivery, "'roleml runs --broker' shows how many sites have it")
+    if view.delivery.startswith(UNDELIVERABLE):
+        say(view.delivery)
+    elif view.delivery:  # right after the end, its count would always be zero
+        news = "the model is ready, and the sites now fetch it" if has_seen_it_open else view.delivery
+        say(news, "'roleml runs --broker' shows how many sites have it")
     return view
 
 

@@ -25,6 +25,8 @@ UNAPPROVED = "unapproved"
 STORED = "stored"
 REFUSED = "refused"
 FAILED = "failed"
+#: The start of a run's `delivery` if the hub has no model to offer.
+UNDELIVERABLE = "the model cannot be delivered"
 #: The keys of `predictor.json` that a prediction needs.
 _FOR_PREDICTING = (
     "format",

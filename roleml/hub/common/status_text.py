@@ -105,9 +105,10 @@ def explain_state(run: RunView, *, warnings: bool = True) -> list[str]:
     if describe_fleet(run):
         lines.insert(1 if run.reason else 0, describe_fleet(run))
     causes = {name: split_failure(error)[2] for name, error in run.failures.items()}
+    how_often = "in every round" if run.fleet is None else "whenever drawn"
     for who, cause in _group_causes(run, causes):
         if f"{who}: {cause}" not in lines:
-            lines.append(f"{who} failed in every round: {cause}")
+            lines.append(f"{who} failed {how_often}: {cause}")
     if warnings:
         lines += [f"warning: {each}" for each in run.warnings]
     waiting = {name: why for name, why in run.waiting.items() if why != run.transfers.get(name)}

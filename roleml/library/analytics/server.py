@@ -177,6 +177,24 @@ class TableServer(Role):
                 self._failures.pop(client, None)
             return result
 
+    def _leave_out_of_sample(self, clients: Collection[RoleInstanceID], reason: str) -> None:
+        """Do the current work of an open run without some members. Call this before its first sum.
+
+        The groups stay as they are, so that they stay disjoint. One that gets too small is left out too.
+
+        Raises:
+            RuntimeError: no group reaches the threshold of the secure sums.
+        """
+        remaining = set(self.members).difference(clients)
+        groups = [remaining.intersection(group) for group in self.__groups]
+        members = sorted(client for group in groups if len(group) >= self._threshold for client in group)
+        if not members:
+            raise RuntimeError(
+                f"a secure sum needs {self._threshold} sites, and the sample has too few, since {reason}; "
+                "correct these data, or raise 'sample_size' in 'fleet' if there are more sites"
+            )
+        self.members = members
+
     def _missing_clients(self) -> set[RoleInstanceID]:
         """Return the clients that have not answered the last question."""
         return set(self.clients.all()) - self.__answered

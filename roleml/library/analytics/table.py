@@ -147,3 +147,18 @@ def common_kinds(tables: Descriptions) -> dict[str, str]:
 def lacking(tables: Descriptions, column: str) -> list[str]:
     """Return the clients without values in a column."""
     return [client for client, table in tables.items() if column not in table["filled"]]
+
+
+def incomplete_tables(tables: Descriptions) -> dict[str, list[str]]:
+    """Return the clients to leave out so that the others share their usual columns, with what each lacks.
+
+    More than half of the clients always remain. If that does not allow all columns, the commonest go first.
+    """
+    columns = {name for table in tables.values() for name in table["kinds"]}
+    lacking_by_column = {name: lacking(tables, name) for name in sorted(columns)}
+    incomplete: dict[str, list[str]] = {}
+    for name, clients in sorted(lacking_by_column.items(), key=lambda item: len(item[1])):
+        if len({*incomplete, *clients}) < len(tables) / 2:
+            for client in clients:
+                incomplete.setdefault(client, []).append(name)
+    return incomplete

@@ -17,7 +17,7 @@ from roleml.library.analytics.client import TableClient
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import Columns, find_categories
 from roleml.library.analytics.server import TableServer
-from roleml.library.analytics.table import by_name, common_kinds, lacking
+from roleml.library.analytics.table import by_name, common_kinds, incomplete_tables, lacking
 from roleml.library.floors import floors
 from roleml.library.statistics.differences import differences
 from roleml.library.statistics.figures import (
@@ -110,6 +110,14 @@ class StatisticsServer(TableServer):
         options, answers = self.options, self.each("describe", {})
         tables = by_name(answers)
         names.update(zip(answers, tables, strict=True))
+        incomplete = {} if self._fleet_size() is None else incomplete_tables(tables)
+        if incomplete:  # a few misconfigured sites must not take a column from the whole fleet
+            first = min(incomplete)
+            self._leave_out_of_sample(
+                [client for client in answers if names[client] in incomplete],
+                f"{first} lacks the column {incomplete[first][0]!r}",
+            )
+            tables = {names[client]: answers[client] for client in self.members}
         layout, noise = self._layout(common_kinds(tables)), 0.0
         if options.epsilon is None:
             figures = exact_figures(self.total, layout, options)
@@ -140,6 +148,7 @@ class StatisticsServer(TableServer):
             "secure": bool(self.secure),
             "noise": {"epsilon": options.epsilon, "delta": options.delta, "std": noise} if noise else None,
             "columns": columns,
+            **({"incomplete": incomplete} if incomplete else {}),
         }
 
     def _layout(self, kinds: Mapping[str, str]) -> Layout:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from roleml.library.recorder.accounts import Period
@@ -141,10 +141,13 @@ def trains_slowest(account: StoredAccount, actor: str) -> bool:
     return bool(deciders) and deciders[0].actor == actor and not misses_rounds(account, actor)
 
 
-def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) -> str:
+def slowest_line(
+    account: StoredAccount, name_of: Callable[[str], str] = str, without_update: Collection[str] = ()
+) -> str:
     """Return a text such as "client3 decided 4 of 4 rounds: 77 s uploading, 0.3 s training", or "".
 
     The times are means over the rounds that this actor has decided. `name_of` gives an actor's label.
+    `without_update` are the actors that were asked to train, and have never contributed.
     """
     rounds = account.rounds
     if any(period.asynchronous for period in rounds):
@@ -163,6 +166,8 @@ def slowest_line(account: StoredAccount, name_of: Callable[[str], str] = str) ->
     line = (
         f"{name_of(slowest.actor)} decided {slowest.rounds} of {counted(len(rounds), noun)}: {slowest.causes}"
     )
+    if slowest.actor in without_update:
+        line += "; it contributed no update"
     total_s = sum(period.seconds for period in rounds)
     if slowest.seconds < _TELLING_SHARE * total_s:
         line += f"; that is only {slowest.seconds / total_s:.1%} of the rounds' time"

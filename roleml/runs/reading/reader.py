@@ -26,6 +26,7 @@ from roleml.runs.natural_order import in_order, natural
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.pages.charts import Curve
+from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.digest import Digest, Digester, Share, Span
 from roleml.runs.reading.interpretation import Interpretation
 from roleml.runs.reading.result import RunResult
@@ -132,9 +133,17 @@ class Run:
         if self.account_error:
             slowest = f"unknown: {self.account_error}"
         elif self.outcome:
-            slowest = slowest_line(self.account, self.notes.name_of)
+            slowest = slowest_line(self.account, self.notes.name_of, self.drawn_without_update)
             advice = speed_advice(self.account, description.details.get(OPTIONS) or {}, self.notes.name_of)
         return Interpretation(description, self.outcome, self.digest, self.notes, slowest, advice).result()
+
+    @property
+    def drawn_without_update(self) -> set[str]:
+        """The sites that an open run has asked to train, and that have never contributed an update."""
+        if self.description is None or FLEET_COUNTS not in self.description.details:
+            return set()
+        asked = {share.source.actor_name for share in self.digest.shares if share.asked}
+        return asked - self.digest.contributions.keys()
 
     @property
     def caveats(self) -> Sequence[Caveat]:

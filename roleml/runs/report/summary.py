@@ -257,5 +257,5 @@ def _omitted_classes_note(class_count: int) -> str:
 def _describe_size(run: Run) -> str:
     """Return the number of a run's actors. An open run has no fixed ones, so count its fitting sites."""
     if run.result.fleet is not None:
-        return counted(run.result.fleet.fitting, "fitting site")
+        return f"{counted(run.result.fleet.fitting, 'site')} in the fleet"
     return counted(run.actor_count or len(run.actors or run.digest.actors), "actor")

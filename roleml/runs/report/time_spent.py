@@ -100,7 +100,7 @@ def time_spent_html(run: Run) -> str:
     """Render the slowest actors, the chains of the longest rounds, and the cost of measuring, or ""."""
     account = run.account
     parts = []
-    slowest = slowest_line(account, run.notes.name_of)
+    slowest = slowest_line(account, run.notes.name_of, run.drawn_without_update)
     if slowest:
         parts.append(f"<p><b>Slowest:</b> {text(slowest)}.</p>")
     if any(times.longest_s for times in account.callees.values()):

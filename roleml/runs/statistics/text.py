@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Any
 
-from roleml.shared.units import counted
+from roleml.shared.units import counted, some_of
 
 HIDDEN = "–"
 EPOCH = datetime.date(1970, 1, 1).toordinal()
@@ -83,6 +83,18 @@ def findings(column: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         )
 
 
+def describe_incomplete_sites(study: Mapping[str, Any]) -> str:
+    """Count the sampled sites that an open run has left out since they lack columns, or return ""."""
+    incomplete = study.get("incomplete")
+    if not incomplete:
+        return ""
+    columns = sorted({name for names in incomplete.values() for name in names})
+    return (
+        f"{counted(len(incomplete), 'site')} ({some_of(sorted(incomplete))}) without values in columns "
+        f"that most sites have: {some_of(list(map(repr, columns)))}"
+    )
+
+
 def notes(study: Mapping[str, Any]) -> Iterator[str]:
     """Yield the caveats of federated statistics as sentences: absent clients, hidden groups, and noise."""
     if "sampled_from" in study:
@@ -90,6 +102,8 @@ def notes(study: Mapping[str, Any]) -> Iterator[str]:
             f"These figures are of a sample: {len(study['clients']):,} of {study['sampled_from']:,} sites. "
             "Sites that are often online are more likely to be in it."
         )
+    if incomplete := describe_incomplete_sites(study):
+        yield f"These figures leave out {incomplete}."
     if study["absent"]:
         yield f"Not in these figures, since they did not answer: {', '.join(study['absent'])}."
     if study["min_count"] > 1:

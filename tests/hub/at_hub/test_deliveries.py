@@ -6,6 +6,7 @@ import json
 import sys
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -15,12 +16,14 @@ from roleml import federated
 from roleml.cli.main import main
 from roleml.core.builders.errors import ConfigError
 from roleml.core.role.exceptions import CallerError
+from roleml.hub.at_hub.delivery import Delivery
 from roleml.hub.at_hub.download_turns import MOST_TURNS, STALLED_S, DownloadTurns
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_user.deliverable import require_deliverable
 from roleml.hub.at_user.packing import Draft, read_submission
 from roleml.hub.at_user.shown_notes import ShownNotes
 from roleml.hub.at_user.submitting import Preparation
+from roleml.hub.common.delivery import REFUSED, Offer, Receipt
 from roleml.hub.common.messages import HUB_ROLE, Activity, Assignment, Overview
 from roleml.hub.common.signatures import public_key
 from roleml.hub.common.site_use import Use
@@ -483,3 +486,10 @@ def test_an_earlier_hub_is_rejected_before_any_study(trained, place, monkeypatch
     assert "deliver_as" not in draft.as_study({"data": "t.csv"}).config["fleet"]
     with pytest.raises(CommandError, match=r"'deliver_as' needs RoleML 1\.1\.0 or later at the hub"):
         Preparation(draft, ShownNotes(print)).complete(place.alice)
+
+
+def test_a_long_reason_is_cut_after_a_word(tmp_path):
+    receipts = {"west": Receipt(REFUSED, "because " * 40)}
+    delivery = Delivery(tmp_path, Offer(1, "alice", "wear", "0" * 32, 0.0), "", [], receipts)
+    members = {"west": SimpleNamespace(told=SimpleNamespace(works_for=None, labels=[]))}
+    assert delivery.describe(members).endswith(" because because ...)")

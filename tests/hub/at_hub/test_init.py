@@ -180,6 +180,18 @@ def test_a_fleet_is_invited_with_one_step_for_all_sites(
         assert ("accept the keys" in capsys.readouterr().out) == needs_consent
 
 
+@pytest.mark.parametrize("count", [1, 12])
+def test_sites_whose_rules_name_their_data_need_no_flag(
+    users: dict[str, Any], capsys: pytest.CaptureFixture[str], count: int
+) -> None:
+    Path("rules.yaml").write_text("data: {readings: /var/lib/readings.csv}")
+    names = ",".join(f"sensor{number}" for number in range(count))
+    flags = ["--sites", names, "--users", "alice", "--device-file", "rules.yaml"]
+    assert main(["hub", "init", "study", *PLAIN, *flags]) == 0
+    (step,) = [line for line in capsys.readouterr().out.splitlines() if "roleml join" in line]
+    assert step.endswith(".invitation")
+
+
 def test_a_file_named_init_is_the_file_of_a_hub() -> None:
     Path("init").touch()
     assert parser().parse_args(["hub", "init"]).file == Path("init")

@@ -98,7 +98,7 @@ def test_a_run_starts_with_the_first_answers_and_takes_in_a_site_that_is_invited
     ticket = fleet.queue()
     fleet.leave("pi5")
     fleet.accept(HUB, "pi1")
-    assert (ticket.state, ticket.reason) == ("queued", "it needs 2 sites, and has 1")
+    assert (ticket.state, ticket.reason) == ("queued", "the sites are checking it")
     fleet.accept("pi3")
     assert (ticket.state, ticket.reason, ticket.waits) == ("running", "", False)
     assert fleet.availability(ticket) == Availability(["pi1", "pi3"], {"offline": 1, "no answer yet": 2})
@@ -441,3 +441,43 @@ def test_watching_explains_a_pause_but_not_each_site_that_leaves(monkeypatch):
         "open run: 5 of 6 sites available, 0 active; offline: 1",
         "running: it pauses, since it needs 2 sites, and has 1",
     ]
+
+
+def test_a_queued_run_lacks_sites_only_if_those_that_have_yet_to_answer_are_too_few():
+    fleet = Fleet(2)
+    ticket = fleet.queue()
+    fleet.leave("pi2")
+    fleet.accept(HUB, "pi1")
+    assert (ticket.state, ticket.reason) == ("queued", "it needs 2 sites, and has 1")
+
+
+def test_a_failing_site_is_not_said_to_have_been_in_every_round():
+    fleet = Fleet(3)
+    view = replace(run_view(fleet, fleet.submit(), 0.0), failures={"pi2": "no column"})
+    assert "pi2 failed whenever drawn: no column" in explain_state(view)
+
+
+@pytest.mark.parametrize(
+    ("states", "delivery", "expected"),
+    [
+        (["running", "finished"], "stored on 0 of 3 sites", "the model is ready, and the sites now fetch it"),
+        (["finished"], "stored on 3 of 3 sites", "stored on 3 of 3 sites"),
+        (
+            ["running", "finished"],
+            "the model cannot be delivered: full",
+            "the model cannot be delivered: full",
+        ),
+    ],
+)
+def test_watching_counts_no_deliveries_at_the_moment_of_the_end(monkeypatch, states, delivery, expected):
+    fleet = Fleet(3)
+    view = run_view(fleet, fleet.submit(), 0.0)
+
+    class Client:
+        def follow(self, _):
+            return [replace(view, state=state, delivery=delivery * (state == "finished")) for state in states]
+
+    monkeypatch.setattr("roleml.hub.at_user.watching.RunWarnings.read_new", lambda *_: [])
+    said = []
+    watch(Client(), 1, lambda *lines: said.append(lines[0]))
+    assert said[-1] == expected

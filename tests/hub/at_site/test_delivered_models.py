@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from roleml.cli.main import main
 from roleml.hub.at_site.delivered_models import KEPT_MODELS, DeliveredModels, check_offer, delivered_folder
 from roleml.hub.common.delivery import Offer, OfferedFile
 from roleml.runs.newest_model import NEWEST, newest_model_in
@@ -126,3 +127,12 @@ def test_a_damaged_pointer_is_an_error(tmp_path: Path, text):
     (tmp_path / NEWEST).write_text(text)
     with pytest.raises(CommandError, match="does not name a model"):
         newest_model_in(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "path", ["delivered", "delivered/alice", "delivered/alice/waer", "delivered/bob/wear"]
+)
+def test_a_wrong_path_is_answered_with_the_delivered_models(tmp_path: Path, capsys, path):
+    store(tmp_path, offer_of(1))
+    assert main(["predict", str(tmp_path / path), "new.csv"]) == 2
+    assert str(delivered_folder(tmp_path, "alice", "wear")) in capsys.readouterr().err

@@ -73,7 +73,9 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
     assert study["columns"]["age"]["all"]["mean"] == pytest.approx(ages.mean())
     assert "These figures are of a sample: 3 of 8 sites" in repr(described.statistics)
 
-    found = schema_from_study(study, {"target": "readmitted"}, ShownNotes(print))
+    notes = ShownNotes(print)
+    found = schema_from_study({**study, "incomplete": {"odd": ["age"]}}, {"target": "readmitted"}, notes)
+    assert notes.lines[0][1].startswith("the study leaves out 1 site (odd) without values in columns")
     options = training(schema=found, rounds=2, updates="secure-sum", scores=["f1"], algorithm="fedadam")
     run, _ = sites.run_open(
         options,
@@ -91,7 +93,7 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
 
     summary = " ".join(as_table(summary_lines(run)).split())
     assert "on the sites' test parts, with the last model" in summary
-    assert "1,000 fitted the run, 4 trained, and 5 tested the model (sample_size 5)" in summary
+    assert "1,000 in the fleet; 4 trained, and 5 tested the model (sample_size 5)" in summary
     assert "those that are often online weigh more" in summary
     assert "offline: 990; RoleML older than 1.1.0: 2" in summary
     assert "sites used 'patients'" in summary
@@ -101,8 +103,8 @@ def test_a_table_is_described_trained_and_tested_in_secure_sums(tmp_path, monkey
         CaveatKind.PARTIAL_SUMS_HIDDEN,
     }
     page = html.unescape(write_page(run).read_text(encoding="utf-8"))
-    assert "1,000 fitted the run" in page
-    assert "1000 fitting sites" in page
+    assert "1,000 in the fleet" in page
+    assert "1000 sites in the fleet" in page
     assert "on the validation data of only this round's sites" in page
     assert not any(name in (run.folder / "run.json").read_text(encoding="utf-8") for name in NAMES)
 

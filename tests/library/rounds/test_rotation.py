@@ -11,14 +11,15 @@ import numpy as np
 import pytest
 
 from roleml.core.actor.actor import mailbox_of
-from roleml.core.role.exceptions import CallerError
+from roleml.core.role.exceptions import CallerError, HandlerError
 from roleml.library.analytics import server as table_server
-from roleml.library.analytics.table import read_columns
+from roleml.library.analytics.table import incomplete_tables, read_columns
 from roleml.library.architectures import asynchronous
 from roleml.library.floors import FLOORS, Floors, impose
 from roleml.library.rounds import coordinating, rotation, sampled_evaluation
 from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.statistics.roles import StatisticsClient, StatisticsServer
+from roleml.runs.statistics.text import notes
 from tests.actors import DEADLINE_S, in_thread, wait_until
 from tests.library.rounds.fleets import TestFleet, number_of, site, with_elements
 
@@ -507,9 +508,10 @@ def test_a_robust_merger_gets_one_update_of_each_site_in_a_step(fleet_of):
 # statistics
 
 
-def describing(fleet, cohort=2, *, updates=("secure-sum",), **sizes):
+def describing(fleet, cohort=2, *, updates=("secure-sum",), misnamed=(), **sizes):
     def make_site(name):
-        table = read_columns({"x": np.full(10, float(number_of(name)))}, test=0, validation=0, target=False)
+        columns = {"ex" if name in misnamed else "x": np.full(10, float(number_of(name)))}
+        table = read_columns(columns, test=0, validation=0, target=False)
         actor = fleet.actors.make(name, {"trainer": StatisticsClient()})
         return with_elements(actor, "trainer", {"dataset": table})
 
@@ -538,6 +540,45 @@ def test_the_groups_of_statistics_keep_the_threshold_if_a_cohort_is_larger(fleet
     study = describing(fleet_of(6), updates=updates, sample=6, at_least=6).run()["statistics"]
     assert set(map(frozenset, sums)) == {frozenset(study["clients"])}
     assert len(study["clients"]) == 4
+
+
+@pytest.mark.parametrize("updates", [(), ["secure-sum"]])
+def test_statistics_leave_out_a_site_that_lacks_a_column_of_most_others(fleet_of, updates):
+    study = describing(fleet_of(4), updates=updates, misnamed=[site(3)]).run()["statistics"]
+    assert (study["clients"], list(study["columns"])) == ([site(0), site(1), site(2)], ["x"])
+    column = study["columns"]["x"]
+    assert (column["lacking"], column["all"]["count"], column["all"]["mean"]) == ([], 30, pytest.approx(1))
+    note = "These figures leave out 1 site (site0003) without values in columns that most sites have: 'x'."
+    assert note in notes(study)
+
+
+def test_a_group_that_an_incomplete_site_makes_too_small_is_in_no_sum(fleet_of, sums, monkeypatch):
+    monkeypatch.setattr(table_server, "LARGEST_GROUP", 2)
+    study = describing(fleet_of(4), misnamed=[site(3)], at_least=2).run()["statistics"]
+    assert study["clients"] == [site(0), site(2)]
+    assert set(map(frozenset, sums)) == {frozenset(study["clients"])}
+
+
+def test_statistics_fail_if_too_few_complete_sites_remain_for_the_threshold(fleet_of, sums):
+    fleet = describing(fleet_of(3), updates=[{"secure-sum": {"threshold": 3}}], misnamed=[site(1)])
+    with pytest.raises(HandlerError, match=r"needs 3 sites.*site0001 lacks the column 'x'"):
+        fleet.run()
+    assert not sums
+
+
+@pytest.mark.parametrize(
+    ("columns", "expected"),
+    [
+        (["ab", "ab", "ac"], {2: ["b"]}),
+        (["ab", "ab", "a", "a"], {}),
+        (["ab", "ab", "abc"], {}),
+        (["abc", "abc", "ac", "ac", "ab"], {4: ["c"]}),
+    ],
+    ids=["misnamed", "half lack it", "an extra column", "most must remain"],
+)
+def test_only_a_minority_of_tables_is_incomplete(columns, expected):
+    tables = {at: {"kinds": dict.fromkeys(own), "filled": list(own)} for at, own in enumerate(columns)}
+    assert incomplete_tables(tables) == expected
 
 
 def test_statistics_wait_for_the_sites_that_have_yet_to_answer_the_hub(fleet_of):

@@ -84,6 +84,13 @@ def validations_after(rounds, phase, seconds):
     return samples
 
 
+def test_a_straggler_without_any_update_is_not_shown_as_merely_slow():
+    account = StoredAccount(rounds_of(Step("north", "answering", 2)), [])
+    line = "north decided 3 of 3 rounds: 2 s answering"
+    assert slowest_line(account, without_update={"south"}) == line
+    assert slowest_line(account, without_update={"north"}) == f"{line}; it contributed no update"
+
+
 def test_a_download_is_not_averaged_over_rounds_that_have_kept_their_model():
     rounds = rounds_of(Step("north", "uploading", 7.5))
     rounds[0] = rounds[0]._replace(seconds=12.5, steps=(Step("north", "downloading", 5), *rounds[0].steps))
