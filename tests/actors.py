@@ -65,13 +65,13 @@ class Actors:
         contacts: Iterable[ActorProfile] = (),
         handwaves: Iterable[str] = (),
         cls: type[BaseActor] = Actor,
-        seed: int = -1,
+        seed: int | None = None,
         **options: Any,
     ) -> Any:
         """Create an actor with these roles, and do not start it. Relationship members are ``actor/role``."""
         context = Context.build(
             ActorProfile(name),
-            seed=seed,
+            **({} if seed is None else {"seed": seed}),
             initial_relationships={
                 key: [at(member) for member in members] for key, members in (relationships or {}).items()
             },

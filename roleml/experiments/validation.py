@@ -202,8 +202,9 @@ def validate_for_devices(experiment: Experiment, plan: Plan, sample: Data | None
 
 
 def require_closed(experiment: Experiment) -> None:
-    """Raise CommandError if an experiment that is about to be simulated is an open run."""
-    if value_at(experiment.config, "fleet", "open"):
+    """Raise CommandError if an experiment that is about to be simulated is an open run. No data are read."""
+    config = experiment.config if experiment.is_expanded else experiment.short
+    if value_at(config, "fleet", "open"):
         raise CommandError(
             "an open run draws its sites at a hub, and a simulation has none; use 'roleml submit', or remove "
             "'open' from 'fleet'. To simulate clients that come and go, use 'per_round' and 'devices'"
