@@ -56,6 +56,8 @@ SuccessExitStatus=143
 # Try again after every failure, since the data may be mounted late.
 Restart=always
 RestartSec=10
+# The exception is a machine that was removed, or that needs its new password.
+RestartPreventExitStatus=77
 NoNewPrivileges=true
 UMask=0077
 
@@ -64,14 +66,17 @@ WantedBy=multi-user.target
 """
 
 
-def unit(words: Sequence[str], paths: Iterable[str | Path] = ()) -> str:
+def unit(
+    words: Sequence[str], paths: Iterable[str | Path] = (), *, further_variables: Sequence[str] = ()
+) -> str:
     """Return a unit that runs this command of `roleml` as the current user, in the current folder.
 
     The command starts only when the file systems that now hold `paths` and that folder are mounted. On an
     empty mount point, a site would find no data, and would begin a new privacy budget.
     """
     withheld = withheld_variables()
-    names = [name for name in (*_VARIABLES, *_URL_VARIABLES) if name in os.environ and name not in withheld]
+    wanted = (*further_variables, *_VARIABLES, *_URL_VARIABLES)
+    names = [name for name in wanted if name in os.environ and name not in withheld]
     variables = [_quoted(f"{name}={os.environ[name]}") for name in names]
     checks = [_command_line(["mountpoint", each]) for each in _mount_points([Path.cwd(), *paths])]
     return _UNIT.format(

@@ -224,6 +224,14 @@ class Transport(ABC):
         return True
 
     @property
+    def login_refused_s(self) -> float:
+        """The time for which the broker has refused the login of a started transport, or 0.
+
+        It is infinite if the broker has ended the last connection because the user was deleted.
+        """
+        return 0.0
+
+    @property
     def needs_stamps(self) -> bool:
         """False while no subscriber has filters. Publishers may then send `UNSTAMPED`, which passes any."""
         return True

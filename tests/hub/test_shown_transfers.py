@@ -92,9 +92,9 @@ def test_the_owner_sees_the_published_bytes_and_a_transfer_while_it_lasts(tmp_pa
     assert activity_of("client1", sent={"nbytes": 12}, published_bytes=5).nbytes == 5
     record = SiteRecord(tmp_path)
     run = SiteRun("1", 1, "alice", "study", "", "running")
-    record.show_transfer(1, TEXT)
+    record.show_transfer("1", TEXT)
     assert run_details(record, run) == [("transfer", TEXT)]
-    record.show_transfer(1, "")
+    record.show_transfer("1", "")
     assert run_details(record, run) == []
 
 

@@ -217,7 +217,8 @@ def _print_unit(arguments: argparse.Namespace, folder: Path) -> int:
             words += [f"--{name}", str(value)]
     if arguments.docker:
         words.append("--docker")
-    print(unit(words, [folder]), end="")
+    # RabbitMQ and Erlang may be outside of systemd's own PATH, as those of conda-forge are.
+    print(unit(words, [folder], further_variables=["PATH"]), end="")
     return 0
 
 

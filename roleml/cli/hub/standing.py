@@ -28,7 +28,9 @@ Let this machine stand by for the runs of a hub. Its invitation, or another file
 the site, whom it works for, and which code may run; changes of it apply at once. Without a file, it works for
 all users of the hub, but only with the classes of RoleML's library."""
 
-EXIT_CODES = "exit codes: 1 failure; 2 usage error; 3 no login at the broker; 130, 143 stopped"
+EXIT_CODES = (
+    "exit codes: 1 failure; 2 usage error; 3 no login at the broker; 77 login ended; 130, 143 stopped"
+)
 
 
 def register(commands: Any) -> None:

@@ -24,6 +24,7 @@ from roleml.hub.common.login import login
 from roleml.hub.common.messages import HUB, HUB_ROLE
 from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.common.submission import RESERVED
+from roleml.hub.execution.job import NO_LOGIN
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.enforcement import describe_rules
 from roleml.hub.site_rules.keyring import Keyring
@@ -49,6 +50,8 @@ FIRST_PAUSE_S = 0.25
 LONGEST_PAUSE_S = 5.0
 #: An editor may remove or empty a file for this long while it saves.
 SAVING_S = 1.0
+#: A machine gives up after refusals of its login for this time. A restored broker may lack its users.
+LONGEST_REFUSAL_S = 86400.0
 _EMPTY = "it has no keys; to use all defaults, write {}"
 
 
@@ -184,6 +187,7 @@ def stand_by(
     record = None if name == HUB else SiteRecord(folder)
     parts = Supervisor(name, url, folder, settings, fault, record=record)
     failed = threading.Event()
+    login_ended = threading.Event()
     parts.require_known_formats()
     keys = Keyring()
     keys.open(settings())
@@ -218,6 +222,9 @@ def stand_by(
         try:
             with present_while(actor.is_connected, ready_file):
                 while not failed.is_set():
+                    if mailbox_of(actor).transport.login_refused_s > LONGEST_REFUSAL_S:
+                        login_ended.set()
+                        break
                     parts.login.is_connected = actor.is_connected()
                     parts.tend()
                     pause_s = next_tend_pause_s(parts, pause_s)
@@ -225,4 +232,24 @@ def stand_by(
         finally:
             parts.close()
 
-    return run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve) or FAILED
+    code = run_gracefully(lambda: _wait_for_broker(connect, settings().wait_for_broker_s), serve)
+    if login_ended.is_set():
+        _explain_ended_login(name, record)
+        return NO_LOGIN
+    return code or FAILED
+
+
+def _explain_ended_login(name: str, record: SiteRecord | None) -> None:
+    """Say why a machine stops, in its log and to the commands of its owner."""
+    if record is None:
+        logger.error(
+            "the hub has stopped, since the broker has ended its login; after --rotate, start it again"
+        )
+        return
+    text = (
+        f"{name} has stopped, since the broker has ended its login: the hub's operator has removed this "
+        "site, or changed its password. If you get a new invitation, copy its 'password' into yours, and "
+        "start 'roleml join' again"
+    )
+    logger.error("%s", text)
+    record.show_lockout(text)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any, Literal
 
-from roleml.core.actor.actor import BaseActor
+from roleml.core.actor.actor import BaseActor, mailbox_of
 from roleml.core.actor.reports import transfers_in
 from roleml.core.context import ActorProfile, Context
 from roleml.core.role.base import Role
@@ -26,7 +26,7 @@ from roleml.hub.common.notices import LEAVING, listen_for_news, send_notice
 from roleml.hub.common.record import Line
 from roleml.hub.common.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.observers import OBSERVER_ROLE, new_session
+from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
 from roleml.messaging.progress import TransferProgress
 from roleml.shared.usage import CommandError
 
@@ -34,6 +34,8 @@ from roleml.shared.usage import CommandError
 POLL_S = 0.5
 #: The interval of checks that the hub is online, while it has not answered a task.
 CHECK_S = 2.0
+#: A user gives up after refusals of her login for this time. A restored broker lacks its users for a while.
+LONGEST_REFUSAL_S = 600.0
 #: The remote types of errors if the hub is away, or is just starting or stopping.
 _OF_ABSENCE = ("", None, "HandlerError", "NotTakenError", "StatusError")
 
@@ -41,7 +43,7 @@ _OF_ABSENCE = ("", None, "HandlerError", "NotTakenError", "StatusError")
 class HubClient(Role):
     """The calls of one user. Thread-safe.
 
-    All methods raise CommandError if the hub refuses, and MsgConnectionError if it is offline.
+    All methods raise CommandError if the hub or the broker refuses, and MsgConnectionError if it is offline.
     """
 
     def __init__(self) -> None:
@@ -158,8 +160,21 @@ class HubClient(Role):
 
     def ask(self, service: str, **args: Any) -> Any:
         """Call a service of `roleml.hub.at_hub.role.Hub`."""
-        with _translate_hub_errors():
-            return self.call(HUB_ROLE, service, args)
+        try:
+            with _translate_hub_errors():
+                return self.call(HUB_ROLE, service, args)
+        except MsgConnectionError:
+            self._require_login()
+            raise
+
+    def _require_login(self) -> None:
+        """Raise CommandError if the broker will not accept this user's login again."""
+        assert isinstance(self.base, BaseActor)
+        if mailbox_of(self.base).transport.login_refused_s > LONGEST_REFUSAL_S:
+            raise CommandError(
+                f"the broker has ended the login of {owner_of(self.profile.name)}: the hub's operator has "
+                "removed this user, or changed the password. Ask for a new invitation"
+            )
 
     def _send_order(self, channel: str, **args: Any) -> int | None:
         """Call a task of the hub, and return the run's number. Return None if the hub is offline."""

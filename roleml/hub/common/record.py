@@ -54,6 +54,8 @@ class Line:
     previous: str = ""
     #: in the event `trusted`: the SHA-256 of the submission whose code may run
     code_digest: str = ""
+    #: in a run's first line at a site: its id, if files that the record does not know have taken the next one
+    run_id: str = ""
 
 
 def gap_warnings(lines: Iterable[Line]) -> list[str]:

@@ -42,6 +42,11 @@ class Job:
     #: the machine's secret for checksums of its data: see `site_checksum`
     secret: str = ""
 
+    @property
+    def run_id(self) -> str:
+        """The id that names the run's files on this machine: see `run_files.py`."""
+        return Path(self.results).name
+
     @staticmethod
     def read(folder: Path) -> Job:
         """Return the job in the folder of a part. Raises CommandError if it has a later format."""

@@ -47,6 +47,11 @@ class LoginWatch:
         self._tried_s = time.monotonic()
         self._pause_s = FIRST_PAUSE_S
 
+    @property
+    def refusal_while_away(self) -> str:
+        """The refusal of a machine without a connection, or an empty text. Its processes then end."""
+        return "" if self.is_connected else self._shown
+
     def check(self) -> None:
         """Begin a trial login, unless one is under way."""
         self._is_for_owner_only = False
@@ -60,7 +65,7 @@ class LoginWatch:
     def tend(self, *, is_idle: bool) -> None:
         """Take the outcome of a trial, or begin one that is due. A run that works is not put in doubt.
 
-        Without a connection, a refusal only informs the owner. It pauses nothing, since the machine is away
+        Without a connection, a refusal is no `refusal`, which the hub would hear of. The machine is away
         anyway, and its runs must continue as soon as a restored broker has its users again.
         """
         passed_s = time.monotonic() - self._tried_s

@@ -10,17 +10,16 @@ from pathlib import Path
 from typing import Any
 
 from roleml.core.role.base import Role
-from roleml.hub.common.messages import Assignment
 from roleml.library.caveats import Caveat
 from roleml.library.models.elements import is_instance_by_name
 from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text
 
 
-def keep_own_scores(roles: Iterable[Role], run: Assignment, site_folder: Path) -> None:
-    """Let a role that tests a model write its scores to `scores/run-NUMBER.json` in the site's folder."""
+def keep_own_scores(roles: Iterable[Role], file: Path) -> None:
+    """Let a role that tests a model write its scores to a file in the site's folder."""
     for tester in _testers_among(roles):
-        tester.on_scores = partial(_write_scores, scores_file(site_folder, run.number))
+        tester.on_scores = partial(_write_scores, file)
 
 
 def caveats_of_testers(roles: Iterable[Role]) -> list[Caveat]:
@@ -45,11 +44,6 @@ def _stream_caveats(role: Any) -> list[Caveat]:
 def _testers_among(roles: Iterable[Role]) -> list[Any]:
     module = "roleml.library.external_validation.roles"  # importing it would need NumPy
     return [role for role in roles if is_instance_by_name(role, module, "ModelTester")]
-
-
-def scores_file(site_folder: Path, number: int) -> Path:
-    """Return the path of a site's own scores in the test with this number."""
-    return site_folder / "scores" / f"run-{number}.json"
 
 
 def _write_scores(file: Path, scores: Mapping[str, Any]) -> None:

@@ -17,11 +17,6 @@ from roleml.runs.json_values import plain
 from roleml.shared.replacing import replace_text, replacing
 
 
-def personal_model_folder(site_folder: Path, number: int) -> Path:
-    """Return the folder of a site's personal model from the run with this number."""
-    return site_folder / "models" / f"run-{number}"
-
-
 def keep_personal_model(roles: Iterable[Any], folder: Path, config: Mapping[str, Any], short: Any) -> None:
     """Let the trainers among a site's roles write their personal model into a folder, and never send it.
 

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import getpass
 import hashlib
+import itertools
 import logging
 import os
 import pprint
+import re
 import shutil
 import time
 from collections import Counter
@@ -25,6 +27,7 @@ from roleml.hub.common.record import Line, Record
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.site_rules.budget import LEDGER, Ledger
+from roleml.hub.site_rules.run_files import has_run_files, results_folder, submitted_folder
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.replacing import replace_text
@@ -45,6 +48,7 @@ _STATES = {"asked": "waiting", "began": "running"}
 #: The text about a transfer changes within this time, unless the site was killed.
 _TRANSFER_VALID_S = 90.0
 _LOCKOUT = "lockout.txt"
+_RUN_ID = re.compile("[0-9]+[.](?P<count>[0-9]+)")
 
 
 @dataclass(frozen=True)
@@ -165,26 +169,26 @@ class SiteRecord(Record):
 
     def files_of(self, run: SiteRun) -> Path:
         """Return the folder with a copy of the run's configuration, and of its signed code."""
-        return self.folder / "submitted" / run.id
+        return submitted_folder(self.folder, run.id)
 
-    def show_transfer(self, number: int, text: str) -> None:
+    def show_transfer(self, run_id: str, text: str) -> None:
         """Tell the owner's commands the progress of a run's transfer. An empty text ends it."""
-        _write_or_remove(self._transfer_file(number), text)
+        _write_or_remove(self._transfer_file(run_id), text)
 
     def transfer_of(self, run: SiteRun) -> str:
         """Return the progress of a run's current transfer, or an empty text."""
-        file = self._transfer_file(run.number)
+        file = self._transfer_file(run.id)
         with suppress(OSError):
             if run.is_open and time.time() - file.stat().st_mtime < _TRANSFER_VALID_S:
                 return file.read_text(encoding="utf-8", errors="replace")
         return ""
 
-    def _transfer_file(self, number: int) -> Path:
-        return self.folder / "runs" / str(number) / "transfer.txt"
+    def _transfer_file(self, run_id: str) -> Path:
+        return results_folder(self.folder, run_id) / "transfer.txt"
 
     def error_log_of(self, run: SiteRun) -> Path:
         """Return the path of the file with a run's complete tracebacks. It only exists after an error."""
-        return self.folder / "runs" / str(run.number) / ERROR_LOG
+        return results_folder(self.folder, run.id) / ERROR_LOG
 
     # for the owner
 
@@ -345,6 +349,11 @@ class SiteRecord(Record):
         known = self._find_started(run)
         return known.trusted_digest if known else ""
 
+    def id_of(self, run: Assignment) -> str:
+        """Return the id of a run that has begun. If the record has just lost it, return an unused id."""
+        known = self._find_started(run)
+        return known.id if known else self._unused_id(run.number)
+
     def end_others(
         self, numbers: Collection[int], digests: Collection[str], offered: Collection[int] = ()
     ) -> None:
@@ -386,8 +395,18 @@ class SiteRecord(Record):
 
         The copy comes first, so that the owner is never asked to trust code of which she sees only a part.
         """
-        with self._up_to_date():
-            run = replace(run, id=run.id or self._next_id(run.number))
+        is_new = not run.id
+        run = replace(run, id=run.id or self._unused_id(run.number))
+        try:
+            self._copy_files(run, submission, use)
+            self._add_event(event, run, use=use, part=part)
+        except (OSError, CommandError):
+            if is_new:  # else each further attempt would take another id
+                shutil.rmtree(self.files_of(run), ignore_errors=True)
+            raise
+        return run.id
+
+    def _copy_files(self, run: SiteRun, submission: Submission, use: Use) -> None:
         folder = self.files_of(run)
         study = submission.study
         folder.mkdir(parents=True, exist_ok=True)
@@ -402,14 +421,23 @@ class SiteRecord(Record):
             for name, content in study.files.items():
                 (folder / "code" / name).parent.mkdir(parents=True, exist_ok=True)
                 (folder / "code" / name).write_bytes(content)
-        self._add_event(event, run, use=use, part=part)
-        return run.id
 
-    def _next_id(self, number: int) -> str:
+    def _next_id(self, number: int, skipped: int = 0) -> str:
         """Return the id of the next new run with this number at the hub: `3`, then `3.2`, and so on."""
-        return f"{number}.{self._uses[number] + 1}".removesuffix(".1")
+        return f"{number}.{self._uses[number] + skipped + 1}".removesuffix(".1")
+
+    def _unused_id(self, number: int) -> str:
+        """Return the next id without files. A record that was lost or restored lacks runs that have some."""
+        with self._up_to_date():
+            run_ids = (self._next_id(number, skipped) for skipped in itertools.count())
+            return next(run_id for run_id in run_ids if not has_run_files(self.folder, run_id))
 
     def _add_event(self, event: str, run: SiteRun, **fields: Any) -> None:
+        with self._up_to_date():
+            if (run.number, run.owner, run.digest) not in self._runs:
+                run_id = run.id or self._unused_id(run.number)
+                if run_id != self._next_id(run.number):
+                    fields["run_id"] = run_id
         self.add(Line(event, run.number, run.owner, run.name, run.digest, **fields))
 
     def _epsilon_by_digest(self) -> dict[str, float]:
@@ -422,8 +450,11 @@ class SiteRecord(Record):
         super()._apply_line(line)
         key = line.number, line.owner, line.digest
         if key not in self._runs:
-            run_id = self._next_id(line.number)
-            self._uses[line.number] += 1
+            stored = _RUN_ID.fullmatch(line.run_id)
+            use_count = int(stored["count"]) if stored else 0
+            skipped = max(0, use_count - self._uses[line.number] - 1)
+            run_id = self._next_id(line.number, skipped)
+            self._uses[line.number] += skipped + 1
             self._runs[key] = SiteRun(
                 run_id, line.number, line.owner, line.name, line.digest, asked=line.time
             )
@@ -435,7 +466,7 @@ class SiteRecord(Record):
         super()._reset()
         self._runs: dict[tuple[int, str, str], SiteRun] = {}
         self._parts: dict[str, tuple[int, str, str]] = {}
-        #: the number of different runs with each number
+        #: the number of ids that are taken, for each number of a run
         self._uses = Counter[int]()
 
 

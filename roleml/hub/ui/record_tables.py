@@ -9,10 +9,9 @@ from roleml.hub.at_site.delivered_models import delivered_folder
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
-from roleml.hub.execution.own_scores import scores_file
-from roleml.hub.execution.personal_model import personal_model_folder
 from roleml.hub.site_rules.proposal import is_class
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
+from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.site_rules.tracebacks import first_error_in
 from roleml.shared.printable import printable
@@ -55,10 +54,10 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     if run.began and record.error_log_of(run).exists():
         lines.append(("first error", first_error_in(record.error_log_of(run))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
-    if run.began and scores_file(record.folder, run.number).exists():
-        lines.append(("own scores", str(scores_file(record.folder, run.number))))
-    if run.began and personal_model_folder(record.folder, run.number).exists():
-        lines.append(("own model", str(personal_model_folder(record.folder, run.number))))
+    if run.began and scores_file(record.folder, run.id).exists():
+        lines.append(("own scores", str(scores_file(record.folder, run.id))))
+    if run.began and personal_model_folder(record.folder, run.id).exists():
+        lines.append(("own model", str(personal_model_folder(record.folder, run.id))))
     if run.delivered and run.use is not None:
         lines.append(("stored in", str(delivered_folder(record.folder, run.owner, run.use.delivers))))
     return [(label, text) for label, text in lines if text]

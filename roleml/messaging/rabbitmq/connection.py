@@ -8,6 +8,7 @@ its session each time, which then opens its channels again. Only this thread tou
 from __future__ import annotations
 
 import logging
+import math
 import os
 import random
 import socket
@@ -24,7 +25,14 @@ import pika.channel
 import pika.exceptions
 
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.rabbitmq.errors import OWN_ERROR, explain, own_error
+from roleml.messaging.rabbitmq.errors import (
+    OWN_ERROR,
+    explain,
+    login_refused,
+    may_pass,
+    own_error,
+    user_deleted,
+)
 from roleml.messaging.rabbitmq.loop import Loop
 from roleml.messaging.rabbitmq.properties import Properties
 from roleml.messaging.rabbitmq.proxy import through_proxy
@@ -110,6 +118,9 @@ class Connection:
         self._ioloop: Any = None
         self._timers: set[Timer] = set()
         self.blocked: str | None = None
+        #: see `Transport.login_refused_s`; and the time of the first refusal since the last connection
+        self.login_refused_s = 0.0
+        self._first_refusal_s = math.inf
         #: the last answer that missed the deadline of a stop
         self._overdue: threading.Event | None = None
         self._ended = threading.Event()
@@ -317,6 +328,8 @@ class Connection:
         if self.id:
             logger.info("connected to %s again (%s)", self._url, self._purpose)
         self._attempt = 0
+        self.login_refused_s = 0.0
+        self._first_refusal_s = math.inf
         self.id = uuid.uuid4().hex[:8]
         self._connection = connection
         connection.add_on_connection_blocked_callback(self._blocked)
@@ -332,6 +345,10 @@ class Connection:
     def _failed(self, error: BaseException) -> None:
         if self._first.is_set():
             logger.warning("%s", explain(self._url, error, has_worked=True))
+            if login_refused(error) and not may_pass(error):
+                now_s = time.monotonic()
+                self._first_refusal_s = min(self._first_refusal_s, now_s)
+                self.login_refused_s = now_s - self._first_refusal_s
         else:
             self._first_errors[self._host % len(self._url.hosts)] = error
             if len(self._first_errors) == len(self._url.hosts):
@@ -343,6 +360,8 @@ class Connection:
     def _closed(self, connection: Any, reason: BaseException) -> None:
         self._connection = None
         self.blocked = None
+        if user_deleted(reason):
+            self._first_refusal_s = -math.inf  # the next refusal confirms it
         self._session.disconnected()
         if not self._stopping:
             self._attempt += 1

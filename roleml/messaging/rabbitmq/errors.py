@@ -105,6 +105,12 @@ def login_refused(error: BaseException) -> bool:
     return any(isinstance(cause, pika.exceptions.ProbableAuthenticationError) for cause in _causes(error))
 
 
+def user_deleted(reason: BaseException) -> bool:
+    """Return true if the broker has closed a connection because its user was deleted."""
+    is_closed = isinstance(reason, pika.exceptions.ConnectionClosedByBroker)
+    return is_closed and re.search("user '.*' is deleted", str(reason)) is not None
+
+
 def may_pass(error: BaseException) -> bool:
     """Return true if a connection has failed as it does while the broker or the network is starting."""
     causes = list(_causes(error))

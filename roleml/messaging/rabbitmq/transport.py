@@ -60,6 +60,10 @@ class RabbitTransport(Transport):
     def has_broker(self) -> bool:
         return self._started and self._process.publishing.is_open and self._consumer.ready
 
+    @property
+    def login_refused_s(self) -> float:
+        return self._process.publishing.login_refused_s if self._started else 0.0
+
     @classmethod
     def check(cls, url: str, name: str) -> None:
         BrokerURL.check(url, name)

@@ -10,6 +10,7 @@ import pytest
 
 from roleml.cli import systemd
 from roleml.cli.main import main
+from roleml.hub.execution.job import NO_LOGIN
 
 LOGIN = "broker: amqp://north@127.0.0.1:1/study\npassword: secret\n"
 
@@ -112,6 +113,17 @@ def test_a_unit_gets_the_variables_of_runs_and_no_secret(
     ]
     assert "hidden" not in unit + warning
     assert "it does not get HF_TOKEN, HF_ENDPOINT, https_proxy" in warning
+
+
+def test_the_unit_of_a_broker_finds_a_rabbitmq_from_conda(capsys: pytest.CaptureFixture[str]) -> None:
+    os.environ["PATH"] = "/home/owner/my conda/bin:/usr/bin"
+    assert main(["broker", "up", "--host", "hub.example", "--folder", "disk", "--systemd"]) == 0
+    (variables,) = values_of(capsys.readouterr().out, "Environment")
+    assert shlex.split(variables) == ["PATH=/home/owner/my conda/bin:/usr/bin"]
+
+
+def test_a_unit_does_not_restart_a_removed_site() -> None:
+    assert values_of(systemd.unit(["join"]), "RestartPreventExitStatus") == [str(NO_LOGIN)]
 
 
 def test_systemd_expands_nothing_in_a_command() -> None:

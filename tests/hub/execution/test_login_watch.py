@@ -28,7 +28,8 @@ def test_a_refusal_without_a_connection_informs_the_owner_and_pauses_no_run(
 
     watch.is_connected = False
     wait_until(lambda: "north takes no part in runs" in warning())
-    assert not watch.refusal
+    assert (watch.refusal, bool(watch.refusal_while_away)) == ("", True)
     connect.side_effect = None
     watch.is_connected = True
+    assert not watch.refusal_while_away
     wait_until(lambda: not warning())

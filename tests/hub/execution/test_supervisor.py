@@ -11,19 +11,23 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from roleml.hosting.foreground import NO_BROKER
 from roleml.hub.common.checksums import machine_secret
-from roleml.hub.common.messages import HUB, Activity, Assignment, from_mapping
+from roleml.hub.common.messages import HUB, LOCKED_OUT, Activity, Assignment, from_mapping
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
 from roleml.hub.execution.job import BROKER, DECLARED, END, JOB, SUBMISSION, Job
+from roleml.hub.execution.login_watch import LoginWatch
 from roleml.hub.execution.supervisor import Supervisor
+from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.hub.site_rules.site_record import SiteRecord
+from roleml.hub.ui.record_tables import run_details
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.run import Run
 
@@ -306,6 +310,62 @@ def test_the_record_gets_the_bytes_of_all_processes_and_its_owner_needs_no_hub_t
     machine.after(5)
     assert [each.nbytes for each in record.lines() if each.event == "sent"] == [100, 200, 210, 217]
     assert (len(machine.started), record.runs()[0].state) == (2, "stopped")
+
+
+@pytest.mark.parametrize("record_is_lost", [False, True])
+def test_a_reused_number_never_leads_to_the_files_of_another_submission(
+    machine: Machine, record_is_lost: bool
+) -> None:
+    record = SiteRecord(machine.folder)
+    machine.parts = Supervisor("north", URL, machine.folder, lambda: machine.settings, record=record)
+    for name in ("diabetes", "stroke", "asthma"):
+        if record_is_lost and name == "stroke":
+            record.file.unlink()
+        run = replace(ONE, token=name)
+        record.verdict(run, Submission.of(Study(name, {"name": name}, [])), Use(), asks=False)
+        machine.want(run)
+        job = Job.read(machine.started[-1].folder)
+        for file in (
+            personal_model_folder(machine.folder, job.run_id) / "model.npz",
+            scores_file(machine.folder, job.run_id),
+            Path(job.results, "errors.log"),
+        ):
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(name)
+        machine.want()
+        machine.end(0)
+        machine.after(0)
+    for run_id, name in {"1": "diabetes", "1.2": "stroke", "1.3": "asthma"}.items():
+        for file in ("models/run-{}/model.npz", "scores/run-{}.json", "runs/{}/errors.log"):
+            assert (machine.folder / file.format(run_id)).read_text() == name
+        assert name in (machine.folder / "submitted" / run_id / "config.yaml").read_text()
+    reopened = SiteRecord(machine.folder)
+    details = dict(run_details(reopened, reopened.find("1.2")))
+    assert Path(details["own model"], "model.npz").read_text() == "stroke"
+    assert [Path(details[label]).read_text() for label in ("own scores", "tracebacks")] == ["stroke"] * 2
+
+
+def test_a_record_that_cannot_be_written_uses_up_no_ids(machine: Machine) -> None:
+    record, sent = SiteRecord(machine.folder), Submission.of(Study("study", {}, []))
+    with patch.object(record, "add", side_effect=OSError("full")), pytest.raises(OSError, match="full"):
+        record.verdict(ONE, sent, Use(), asks=False)
+    record.verdict(ONE, sent, Use(), asks=False)
+    assert record.id_of(ONE) == "1"
+
+
+def test_a_machine_that_cannot_log_in_again_ends_its_processes_until_it_is_back(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine.begin(ONE)
+    with monkeypatch.context() as patched:
+        patched.setattr(LoginWatch, "refusal_while_away", LOCKED_OUT)
+        machine.after(1)
+        assert (machine.started[0].signals, machine.parts.paused()) == ([signal.SIGTERM], "")
+        machine.end(143)
+        machine.after(100)
+        assert len(machine.started) == 1
+    machine.after(0)
+    assert len(machine.started) == 2
 
 
 @pytest.mark.parametrize(("has_ended", "servers"), [(False, 1), (True, 0)])
