@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.faults.histories.history import History
-from tests.faults.histories.rules import check
+from tests.faults.histories.rules import DEAD_SUBSCRIPTION, check
 from tests.faults.histories.running import Plan, run_histories
 from tests.faults.histories.schedule import ACTORS, BROKER, SEEDS_PER_BROKER, Fault, faults_of
 
@@ -102,5 +102,5 @@ def inspection(**facts: Any) -> dict[str, Any]:
 def test_each_rule_finds_its_fault_in_a_written_history(rule: str | None, entries: list[dict]) -> None:
     start = [{"what": "begin", "nodes": 1}, *({"what": "up", "process": f"{actor}1"} for actor in ACTORS)]
     history = History({**entry, "time": 10.0 * at} for at, entry in enumerate([*start, *entries]))
-    without_last_events = "a subscription is dead after the faults"
-    assert violated_rules(history) == {without_last_events, rule} - {None}
+    # These histories have no last events.
+    assert violated_rules(history) == {DEAD_SUBSCRIPTION, rule} - {None}

@@ -17,6 +17,7 @@ from tests.faults.histories.schedule import ACTORS, BROKER, ENDING_FAULTS
 from tests.faults.histories.workload import EVENT_PAUSES_S, KINDS
 
 WARNED = "events are missed, with a warning"
+DEAD_SUBSCRIPTION = "a subscription is dead after the faults"
 CHUNK_BYTES = 256 * 1024
 #: Overlapping handlers may reach their first lines in any order, but not so far apart.
 MOST_OVERTAKERS, MOST_LEAD_S = 4, 3.0
@@ -72,7 +73,9 @@ def _may_be_lost_with_caller(history: History, call: Call) -> bool:
     has_restarted = any(
         call.request.time < history.end_time(process) < math.inf for process in history.processes_of(callee)
     )
-    return has_restarted and history.has_disturbed_link(callee)
+    # Chunks that are held up at either end make the callee's line seem narrow.
+    ends = (actor_of(call.request.process), callee)
+    return has_restarted and any(map(history.has_disturbed_link, ends))
 
 
 def check_runs(history: History) -> Iterator[Finding]:
@@ -201,7 +204,7 @@ class _Subscription:
         if not all(event.is_wanted for event in self._received):
             yield self._finding("an event arrives against its handler's condition")
         if not any(event.is_last and event.id in self._arrival_times for event in self._emitted):
-            yield self._finding("a subscription is dead after the faults")
+            yield self._finding(DEAD_SUBSCRIPTION)
         is_disturbed = any(map(self._history.faults_of, (self._source, self._subscriber, BROKER)))
         if self._warnings and not is_disturbed:
             yield self._finding("an undisturbed subscriber is warned")

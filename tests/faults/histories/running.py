@@ -27,6 +27,7 @@ START_TIMEOUT_S = 120
 CALLS_TIMEOUT_S = 150
 #: longer than the half minute in which a broken connection is noticed
 SETTLING_TIMEOUT_S = 45
+LOOK_AT_LOGS_EVERY_S = 2
 #: A message is left in a queue only if further looks find it too. Pings keep passing through.
 FURTHER_LOOKS, LOOK_EVERY_S = 3, 0.3
 
@@ -124,10 +125,24 @@ class _World:
 
         # 3. Last events show that the subscriptions live. Warnings and clean-ups may still be under way.
         (plan.folder / workload.SETTLED).touch()
-        if not self._wait_until(self._is_flawless, plan.settling_timeout_s):
-            for machine in self._machines.values():
-                machine.log_stacks()
-        return History.read(plan.folder)
+        return self._settle()
+
+    def _settle(self) -> History:
+        """Return the history as soon as it breaks no rule, or when its time is up."""
+        deadline_s = time.monotonic() + self._plan.settling_timeout_s
+        while True:
+            time.sleep(LOOK_AT_LOGS_EVERY_S)
+            history = self._inspect()
+            broken_rules = {finding.rule for finding in rules.check(history) if finding.is_violation}
+            if not broken_rules:
+                return history
+            if time.monotonic() > deadline_s:
+                for machine in self._machines.values():
+                    machine.log_stacks()
+                return history
+            if rules.DEAD_SUBSCRIPTION in broken_rules:  # its renewal may have come after the last event
+                with (self._plan.folder / workload.SETTLED).open("a") as settled:
+                    settled.write("again\n")
 
     def _inject(self, fault: Fault) -> None:
         time.sleep(fault.start_s)
@@ -136,13 +151,13 @@ class _World:
     def _wait_until(self, condition: Callable[[History], bool], timeout_s: float) -> bool:
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s:
-            time.sleep(2)
+            time.sleep(LOOK_AT_LOGS_EVERY_S)
             if condition(History.read(self._plan.folder)):
                 return True
         return False
 
-    def _is_flawless(self, _earlier: History) -> bool:
-        """Inspect the actors and their queues, and return True if the history then breaks no rule."""
+    def _inspect(self) -> History:
+        """Inspect the actors and their queues, and return the history with the results."""
         backlogs = self._backlogs()
         for _ in range(FURTHER_LOOKS):
             if backlogs:
@@ -150,7 +165,7 @@ class _World:
                 backlogs &= self._backlogs()
         for actor, machine in self._machines.items():
             machine.inspect({name: size for name, size in backlogs.items() if f".{actor}." in name})
-        return not any(finding.is_violation for finding in rules.check(History.read(self._plan.folder)))
+        return History.read(self._plan.folder)
 
     def _backlogs(self) -> Counter[str]:
         """Return the number of messages in each queue that is not empty, and should be."""

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 import roleml.essentials as rml
 
 #: The load begins; the load ends; all calls have ended, so each channel emits its last event.
+#: Whenever the last of these files grows, each channel emits another last event.
 BUSY, QUIET, SETTLED = "busy", "quiet", "settled"
 #: the mean pause between the events of each channel. The handler of `tagged` has a condition.
 EVENT_PAUSES_S = {"tick": 0.6, "tagged": 1.0, "rare": 4.0}
@@ -113,8 +114,16 @@ class Workload(rml.Role, rml.Runnable):
             for running in [pool.submit(self._repeat, *lane) for lane in lanes]:
                 running.result()
         if self._wait_for_phase(SETTLED):
-            for channel in EVENT_PAUSES_S:
-                self._emit_event(channel, nbytes=20, is_wanted=True, is_last=True)
+            self._emit_last_events()
+
+    def _emit_last_events(self) -> None:
+        answered_size = None
+        while not self._stopped.wait(0.2):
+            size = Path(SETTLED).stat().st_size
+            if size != answered_size:
+                answered_size = size
+                for channel in EVENT_PAUSES_S:
+                    self._emit_event(channel, nbytes=20, is_wanted=True, is_last=True)
 
     def stop(self) -> None:
         self._stopped.set()
