@@ -40,6 +40,9 @@ class CaveatKind(str, Enum):
     FIRST_ROUND_CHOSEN = "first-round-chosen"
     PARTIAL_SUMS_HIDDEN = "partial-sums-hidden"
     RARE_VALUES_MAY_BE_REPLACED = "rare-values-may-be-replaced"
+    RARE_VALUES_UNPROTECTED = "rare-values-unprotected"
+    RARE_TARGETS_MAY_BE_REPLACED = "rare-targets-may-be-replaced"
+    RARE_TARGETS_UNPROTECTED = "rare-targets-unprotected"
     UNKNOWN_CATEGORIES = "unknown-categories"
     VALUES_MISSING = "values-missing"
     SAMPLES_LEFT_OUT = "samples-left-out"
@@ -115,6 +118,18 @@ _TEXTS = {
     CaveatKind.RARE_VALUES_MAY_BE_REPLACED: (
         "the rule 'min_count' of {sites} replaces a flag, category or missing value that is rare at a site, "
         "so the weights and scores may lack its effect"
+    ),
+    CaveatKind.RARE_VALUES_UNPROTECTED: (
+        "the RoleML of {sites} is too old to replace rare flags, categories and missing values under "
+        "'min_count', so the weights may reveal the rows that have them; install RoleML 1.1.0 or later there"
+    ),
+    CaveatKind.RARE_TARGETS_MAY_BE_REPLACED: (
+        "the rule 'min_count' of {sites} replaces an outcome or label that is rare at a site, so the result "
+        "may lack it"
+    ),
+    CaveatKind.RARE_TARGETS_UNPROTECTED: (
+        "the RoleML of {sites} is too old to replace a rare outcome or label under 'min_count', so the "
+        "result may reveal the rows that have it; install RoleML 1.1.0 or later there"
     ),
     CaveatKind.UNKNOWN_CATEGORIES: (
         "at least a quarter of the rows{of_sites} have unknown categories in {names}, which count as "
@@ -236,10 +251,19 @@ def read_caveats(stored: object) -> list[Caveat]:
 
 
 def merge_caveats(caveats: Iterable[Caveat]) -> list[Caveat]:
-    """Join the caveats that differ only in their sites, and keep the order."""
+    """Join the caveats that differ only in their sites, and keep the order.
+
+    A 1.0.0 hub says that all sites with `min_count` replace rare values. The unprotected ones are removed.
+    """
     sites: dict[tuple[CaveatKind, tuple[str, ...]], list[str]] = {}
     for caveat in caveats:
         sites.setdefault((caveat.kind, caveat.names), []).extend(caveat.sites)
+    replacing = (CaveatKind.RARE_VALUES_MAY_BE_REPLACED, ())
+    unprotected = sites.get((CaveatKind.RARE_VALUES_UNPROTECTED, ()), [])
+    if unprotected and sites.get(replacing):
+        sites[replacing] = [name for name in sites[replacing] if name not in unprotected]
+        if not sites[replacing]:
+            del sites[replacing]
     return [Caveat(kind, names, tuple(dict.fromkeys(found))) for (kind, names), found in sites.items()]
 
 

@@ -21,6 +21,8 @@ from roleml.library.caveats import CaveatKind
 FLOORS = "ROLEML_FLOORS"
 #: The variable with the largest number of workers that one loader may start on this machine.
 LOADER_WORKERS = "ROLEML_LOADER_WORKERS"
+#: The variable that is set in the processes of a submitted run, whose configuration is not their owner's.
+SUBMITTED = "ROLEML_SUBMITTED"
 #: The names of the columns that this process has read. Unlike cells, they may leave a site in errors.
 headings: set[str] = set()
 

@@ -565,6 +565,7 @@ class Hub(Role, Runnable):
                     paused=hub_pause(schedule),
                     compresses_downloads=True,
                     delivers_models=True,
+                    knows_rare_targets=True,
                 )
             )
 

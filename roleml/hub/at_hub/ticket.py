@@ -68,6 +68,8 @@ class Ticket:
     delivery: str = ""
     #: see `Assignment.secret`
     secret: str = ""
+    #: see `Assignment.old_versions`
+    old_versions: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if self.fleet.open and not self.secret:
@@ -86,4 +88,5 @@ class Ticket:
         self.waits = True
         self.failures = {}
         self.min_counts = {}
+        self.old_versions = {}
         self.began_without = {}

@@ -41,8 +41,14 @@ from roleml.hub.common.messages import DeviceView, Overview, RunView
 from roleml.hub.common.shortage import shortage_advice, smaller_run_advice
 from roleml.hub.common.status_text import abbreviate_names, describe_classes
 from roleml.hub.common.submission import NoSampleError, Submission
-from roleml.hub.site_rules.caveats import rare_row_caveats, rare_value_caveats, trained_row_caveats
+from roleml.hub.site_rules.caveats import (
+    rare_row_caveats,
+    rare_target_caveats,
+    rare_value_caveats,
+    trained_row_caveats,
+)
 from roleml.hub.site_rules.proposal import readings_in
+from roleml.library.caveats import CaveatKind
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.options import OPTIONS
@@ -160,14 +166,18 @@ class Preparation:
     def _add_caveats_for_earlier_hub(self, client: HubClient, submission: Submission) -> None:
         """If the hub will not find a run's caveats, add all that the published rules leave possible."""
         hub = self.overview(client)
-        if hub.stores_caveats and hub.knows_rare_values:
+        if hub.stores_caveats and hub.knows_rare_targets:
             return
         study = submission.study
-        sites = [site.name for site in _matching_sites(hub, self._draft) if site.min_count > 1]
+        sites = {site.name: site.version for site in _matching_sites(hub, self._draft) if site.min_count > 1}
         caveats = []
         if not hub.stores_caveats:
             caveats = [*rare_row_caveats(study, dict.fromkeys(sites)), *trained_row_caveats(study, {})]
-        for caveat in (*caveats, *rare_value_caveats(study, sites)):
+        for caveat in rare_value_caveats(study, sites, sites):
+            if caveat.kind is CaveatKind.RARE_VALUES_UNPROTECTED or not hub.knows_rare_values:
+                caveats.append(caveat)
+        caveats += rare_target_caveats(study, sites, sites, may_be_regression=True)
+        for caveat in caveats:
             self._notes.add_caveat(caveat)
 
     def _with_schema_of_sites(self, client: HubClient) -> Submission | None:
@@ -198,6 +208,7 @@ class Preparation:
         effects = [
             "it leaves out rare classes, and too small a part for validation or testing",
             "in tables and arrays, it replaces a flag, category or missing value that is rare at a site",
+            "in a target of numbers or of several labels, it replaces a value that is rare at a site",
         ]
         if not draft.options.get("drop_last"):
             effects.append(

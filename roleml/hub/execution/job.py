@@ -11,7 +11,7 @@ from pathlib import Path
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import Assignment, from_mapping
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
-from roleml.library.floors import LOADER_WORKERS
+from roleml.library.floors import LOADER_WORKERS, SUBMITTED
 from roleml.shared.launchers import SITE_LAUNCHER
 
 #: Files of a part: its `Job`, its submission, and the names of its queues and exchanges.
@@ -63,6 +63,7 @@ def process_environment(settings: DeviceSettings, machine_folder: Path, broker: 
     environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
     environment.pop("ROLEML_BROKER", None)
     environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
+    environment[SUBMITTED] = "1"
     environment[SITE_LAUNCHER] = settings.launcher or ""
     if settings.sites:
         environment["ROLEML_KEYS"] = str(machine_folder / OWN_KEYS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from roleml.hub.common.checksums import joint_checksum
+from roleml.hub.common.releases import REPLACES_INPUTS, REPLACES_TARGETS, is_before
 from roleml.hub.common.submission import Study
 from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, is_named, readings_in, roles_in
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
@@ -38,14 +39,40 @@ def rare_row_caveats(study: Study, omissions: Mapping[str, bool | None]) -> list
     return []
 
 
-def rare_value_caveats(study: Study, sites: Collection[str]) -> list[Caveat]:
-    """Return the caveat that these sites, which have `min_count`, may have replaced rare inputs of a model.
+def rare_value_caveats(study: Study, sites: Collection[str], versions: Mapping[str, str]) -> list[Caveat]:
+    """Return the caveats that these sites, which have `min_count`, may have replaced rare inputs, or cannot.
 
-    It follows from their published rule alone. Only a site's owner learns whether any row was changed.
+    They follow from the published rule, and from the `versions` of RoleML at the sites that may be too old.
+    Only a site's owner learns whether any row was changed.
     """
-    if not sites or not _may_encode_rows(study):
+    if not _may_encode_rows(study):
         return []
-    return [Caveat(CaveatKind.RARE_VALUES_MAY_BE_REPLACED, sites=tuple(sorted(sites)))]
+    too_old = {name for name in sites if is_before(versions.get(name, ""), REPLACES_INPUTS)}
+    return _caveats_naming(
+        {
+            CaveatKind.RARE_VALUES_MAY_BE_REPLACED: set(sites) - too_old,
+            CaveatKind.RARE_VALUES_UNPROTECTED: too_old,
+        }
+    )
+
+
+def rare_target_caveats(
+    study: Study, sites: Collection[str], versions: Mapping[str, str], *, may_be_regression: bool
+) -> list[Caveat]:
+    """Return the caveats of `rare_value_caveats` for the target. Trees learn their task from the sites."""
+    if not _may_have_value_targets(study, may_be_regression=may_be_regression):
+        return []
+    too_old = {name for name in sites if is_before(versions.get(name, ""), REPLACES_TARGETS)}
+    return _caveats_naming(
+        {
+            CaveatKind.RARE_TARGETS_MAY_BE_REPLACED: set(sites) - too_old,
+            CaveatKind.RARE_TARGETS_UNPROTECTED: too_old,
+        }
+    )
+
+
+def _caveats_naming(sites_by_kind: Mapping[CaveatKind, set[str]]) -> list[Caveat]:
+    return [Caveat(kind, sites=tuple(sorted(sites))) for kind, sites in sites_by_kind.items() if sites]
 
 
 def trained_row_caveats(study: Study, checksums: Mapping[str, str]) -> list[Caveat]:
@@ -96,6 +123,27 @@ def _may_predict_classes(study: Study) -> bool:
         return False
     tasks = [value_at(reading, "schema", "task") or reading.get("task") for reading in readings_in(roles)]
     return any(task in (None, "classification", "multilabel") for task in tasks)
+
+
+def _may_have_value_targets(study: Study, *, may_be_regression: bool) -> bool:
+    """Return False if a run's configuration shows that it has no target of numbers or of several labels."""
+    for role in roles_in(study.config):
+        if class_of(role) == FORMAT_DESCRIBER:
+            continue
+        for reading in readings_in(role):
+            task = value_at(reading, "schema", "task") or reading.get("task")
+            target = value_at(reading, "schema", "target") or reading.get("target")
+            if task == "classification":
+                is_possible = isinstance(target, list | tuple) and len(target) > 1
+            elif is_class(role, "statistics-client"):
+                is_possible = bool(target)
+            elif task is None:
+                is_possible = may_be_regression or not is_class(role, "tree-client")
+            else:
+                is_possible = task in ("regression", "multilabel")
+            if is_possible:
+                return True
+    return False
 
 
 def _may_encode_rows(study: Study) -> bool:

@@ -12,6 +12,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.library.analytics.integers import Array
 from roleml.library.analytics.search import LARGEST, Columns
+from roleml.library.data.common.rare_targets import RareTargets
 from roleml.library.data.data import Data, shared
 from roleml.library.data.splits.holdout import NO_GROUP
 from roleml.library.data.tables.table_source import TableSource
@@ -97,13 +98,26 @@ class ClientTable:
         if self.target and data.schema.classes:
             columns[self.target] = np.array(data.schema.classes, object)[data.labels(rows)]
         elif self.target:
-            columns.setdefault(self.target, data.labels(rows).astype(float))
+            columns[self.target] = self._read_target(rows, part, is_column=self.target in columns)
         for name, values in columns.items():
             if values.dtype != object and (np.abs(values) >= LARGEST).any():
                 warn_once(
                     logger, f"the column {name!r} has values beyond {LARGEST:g}, which count as missing"
                 )
         return columns
+
+    def _read_target(self, rows: Array, part: str, *, is_column: bool) -> Array:
+        """Return a target of numbers, without the rare values that a site's `min_count` replaces."""
+        data = self._data
+
+        def take(indices: Array) -> Array:
+            if is_column:  # it has more digits than the labels
+                return data.source.column_values(str(self.target), indices)
+            return data.labels(indices).astype(float)
+
+        if floors().least_rows == 1 or not len(rows):
+            return take(rows)
+        return RareTargets(take, data.counted_indices(part, self._client)).replace(rows, take(rows))
 
 
 #: the released name

@@ -23,6 +23,7 @@ from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.cache import Cache
 from roleml.library.data.common.decisions import LOADS_AS_RELEASED, decisions_as_text
 from roleml.library.data.common.options import FOUND_SLOW, IN_STEPS, PARTS, STORED_DECISIONS, DataOptions
+from roleml.library.data.common.rare_targets import RareTargets, samples_without_rare_targets
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array, Quoting, blocks
 from roleml.library.data.common.schema import Schema, moments
 from roleml.library.data.common.source import Source
@@ -154,11 +155,34 @@ class Data:
         indices = self.parts.indices(part, client)
         if floors().least_rows == 1:
             return indices
+        if self.source.raw and self.targets.has_value_columns:
+            kept = samples_without_rare_targets(
+                self.targets.y.__getitem__, self.counted_indices(part, client)
+            )
+            indices = indices[np.isin(indices, kept)]
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
         if part == "all":
             return apply_min_count(indices, part, classes, indices)
         return apply_min_count(indices, part, classes, self.parts.indices("train", client))
+
+    def counted_indices(self, part: str, client: int | str | None = None) -> Array:
+        """Return the samples among which `min_count` looks for rare values in a split.
+
+        In a small validation or test split, most values would be rare, so all samples count for these.
+        """
+        if part not in ("train", "all"):
+            return self.parts.indices("all", client)
+        if self.source.raw and self.targets.has_value_columns:  # `indices` depends on this result
+            return self.parts.indices(part, client)
+        return self.indices(part, client)
+
+    def rare_targets(self, part: str, client: int | str | None = None) -> RareTargets | None:
+        """Return the changes of a site's rule `min_count` to the labels of a split, if that rule applies."""
+        if floors().least_rows == 1 or self.source.raw or not self.targets.has_value_columns:
+            return None
+        counted = self.counted_indices(part, client)
+        return RareTargets(self.targets.y.__getitem__, counted) if len(counted) else None
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
         """Return the number of samples in the split `part`, of one client or, by default, of all clients."""
@@ -215,13 +239,17 @@ class Data:
         y = self.targets.y[indices] if self.targets.are_whole else None
         take = self._take
         if floors().least_rows > 1:
-            # in a small held-out part, most values would be rare
-            counted = indices if part in ("train", "all") else self.parts.indices("all", client)
+            counted = self.counted_indices(part, client)
             if len(counted):
                 take = self.source.without_rare_values(take, counted)
+        rare_targets = self.rare_targets(part, client)
+        if rare_targets is not None and y is not None:
+            y = rare_targets.replace(indices, y)
         number = self._client_number(client) if self.clients else None
         make_share = share_class(self.source, part)
-        return make_share(take, indices, y, self.schema, transform, data=self, client=number)
+        share = make_share(take, indices, y, self.schema, transform, data=self, client=number)
+        share.rare_targets = rare_targets
+        return share
 
     def labels(self, indices: Array) -> Array:
         """Return the encoded labels of these samples. Those that are not kept in memory are read."""
@@ -481,14 +509,20 @@ class Data:
         """
         source = self.source
         targets = self.targets
-        train = self.indices("train" if self.size("train") else "all")
+        part = "train" if self.size("train") else "all"
+        train = self.indices(part)
         if not len(train):
             raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
         schema = Schema(targets.task, targets.classes, target=source.target, samples=len(train))
         if targets.task == "regression" and (targets.counts or is_large_image(targets.shape)):
             schema = replace(schema, target_pixels=math.prod(targets.shape))
         elif targets.task == "regression":
-            _, mean, std = moments(targets.y[block].reshape(len(block), -1) for block in blocks(train))
+            y = targets.y[train]
+            rare_targets = self.rare_targets(part)
+            if rare_targets is not None:
+                y = rare_targets.replace(train, y)
+            rows = y.reshape(len(y), -1)
+            _, mean, std = moments(rows[block] for block in blocks(np.arange(len(rows))))
             schema = replace(schema, target_mean=mean, target_std=std)
         return source.measure_inputs(schema, train, self.options)
 

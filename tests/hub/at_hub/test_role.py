@@ -347,6 +347,19 @@ def test_the_server_keeps_the_highest_min_count_of_a_site_also_after_a_restart(p
     assert min_counts() == {"north": 7}
 
 
+def test_the_server_learns_the_oldest_version_of_a_site_with_min_count(place: Place) -> None:
+    def old_versions() -> dict[str, str]:
+        return place.check_in(place.hub.roles["machine"]).runs[0].old_versions
+
+    place.alice.submit(submission())
+    place.accept(place.north)
+    wait_until(lambda: place.alice.view(1).state == "running")
+    for version, oldest in [("1.1.0", None), ("1.0.0", "1.0.0"), ("0.4.0", "0.4.0"), ("1.1.0", "0.4.0")]:
+        place.check_in(place.north, min_count=5, version=version, knows_identifiers=True)
+        place.alice.submit(submission())  # returns when the hub has decided
+        assert old_versions().get("north") == oldest
+
+
 @pytest.mark.parametrize("flags", [[], ["--broker"]])
 def test_status_shows_what_the_holder_of_an_invitation_may_see(
     place: Place, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], flags: list[str]

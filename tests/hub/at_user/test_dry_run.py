@@ -30,10 +30,12 @@ def checked(folder: Path, notes: ShownNotes | None = None, **options: Any) -> Pr
     return preparation
 
 
-def hub_without_queue(refusal: str = "", *, stores_caveats: bool = True, is_current: bool = True) -> Any:
+def hub_without_queue(
+    refusal: str = "", *, stores_caveats: bool = True, is_current: bool = True, version: str = ""
+) -> Any:
     """Return the client of a hub that has one strict site, and to which nothing can be submitted."""
     rules = SiteDescription(rules={"min_count": 5, "requires": ["secure-sum"]})
-    sites = [DeviceView("north", "free", min_count=5, site=rules)]
+    sites = [DeviceView("north", "free", version=version, min_count=5, site=rules)]
     overview = Overview("alice", devices=sites, stores_caveats=stores_caveats, knows_rare_values=is_current)
     overview = replace(overview, compresses_downloads=is_current)
     return SimpleNamespace(overview=lambda: overview, get_refusal=lambda _: refusal)
@@ -105,3 +107,20 @@ def test_the_submitter_derives_the_caveat_for_an_earlier_hub(tmp_path: Path, rel
     checked(tmp_path, notes, schema=schema()).complete(hub)
     kinds = [CaveatKind.RARE_VALUES_MAY_BE_REPLACED, CaveatKind.RARE_ROWS_MAY_BE_MISSING][:releases_ago]
     assert set(notes.caveats) == {Caveat(kind, sites=("north",)) for kind in kinds}
+
+
+@pytest.mark.parametrize(
+    ("version", "kinds"),
+    [
+        ("1.1.0", {"rare-targets-may-be-replaced"}),
+        ("1.0.0", {"rare-targets-unprotected"}),
+        ("0.4.0.dev0", {"rare-targets-unprotected", "rare-values-unprotected"}),
+    ],
+)
+def test_the_submitter_names_unprotected_sites_if_the_hub_cannot(
+    tmp_path: Path, version: str, kinds: set[str]
+) -> None:
+    notes = ShownNotes(print)
+    days = schema([], "outcome") | {"task": "regression", "target_mean": [0.0], "target_std": [1.0]}
+    checked(tmp_path, notes, schema=days).complete(hub_without_queue(version=version))
+    assert set(notes.caveats) == {Caveat(CaveatKind(kind), sites=("north",)) for kind in kinds}

@@ -18,9 +18,15 @@ from roleml.hub.at_user.fetched_result import summary_lines
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.submission import Study
 from roleml.hub.execution import process
-from roleml.hub.site_rules.caveats import rare_row_caveats, trained_row_caveats
+from roleml.hub.site_rules.caveats import (
+    rare_row_caveats,
+    rare_target_caveats,
+    rare_value_caveats,
+    trained_row_caveats,
+)
 from roleml.hub.site_rules.rules import SAFE_RULES
-from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.caveats import Caveat, CaveatKind, merge_caveats
+from roleml.library.data.divided_data import Data
 from roleml.library.recorder.entries import RECORD, RecordReader
 from roleml.library.recorder.logs import LOGS, read_logs
 from roleml.runs.notes import RunNotes
@@ -34,6 +40,7 @@ from tests.hub.sites import NAMES, Seen, Sites, network_run, schema, statistics,
 DISEASES = schema(["flu", "cold"], "disease")
 MAY_LACK_ROWS = Caveat(CaveatKind.RARE_ROWS_MAY_BE_MISSING, sites=NAMES)
 MAY_REPLACE = Caveat(CaveatKind.RARE_VALUES_MAY_BE_REPLACED, sites=NAMES)
+MAY_REPLACE_TARGETS = Caveat(CaveatKind.RARE_TARGETS_MAY_BE_REPLACED, sites=NAMES)
 
 
 @pytest.fixture
@@ -98,6 +105,92 @@ def test_no_weight_describes_the_only_patient_with_a_flag(sites: Sites) -> None:
     line = np.polyfit([*ages, *ages, 61], [*days, *days, 47.3], 1)
     predicted = federated.load(seen.folder).predict([{"age": 61, "transplant": 1}])
     assert np.ravel(predicted)[0] == pytest.approx(np.polyval(line, 61), abs=0.05)
+
+
+def write_rare_outcome(sites: Sites, outcome: int) -> None:
+    """Write two tables in which only the oldest patient of north has the outcome."""
+    for name in NAMES:
+        rows = [f"{30 + number % 41},{number % 7},0" for number in range(60)]
+        rows.append(f"95,3,{outcome * (name == 'north')}")
+        (sites.folder / f"{name}.csv").write_text("\n".join(["age,visits,bleedings", *rows]))
+
+
+BLEEDINGS = schema([], "bleedings", age="number", visits="number")
+BLEEDINGS |= {"task": "regression", "target_mean": [0.02], "target_std": [0.1]}
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        network_run(model="sklearn.linear_model.LinearRegression", schema=BLEEDINGS, rounds=2),
+        network_run(model="sklearn.linear_model.PoissonRegressor", schema=BLEEDINGS, rounds=2),
+        network_run(schema=BLEEDINGS),
+        trees(target="bleedings", task="regression"),
+    ],
+    ids=["linear", "poisson", "network", "trees"],
+)
+def test_no_model_or_score_depends_on_the_only_patient_with_an_outcome(sites: Sites, run: Any) -> None:
+    run = {"federated": {**run["federated"], "validation": 0, "test": 0}}
+    results = []
+    for outcome in (0, 3):
+        write_rare_outcome(sites, outcome)
+        seen = sites.run(run, SAFE_RULES)
+        assert MAY_REPLACE_TARGETS in caveats_of(seen, sites)
+        assert "replaces" not in str(seen.sent)
+        predicted = federated.load(seen.folder).predict([{"age": age, "visits": 3} for age in (30, 95)])
+        results.append(np.ravel(predicted).tolist())
+    assert results[0] == results[1]
+
+
+def test_a_continued_run_and_a_test_lack_the_rare_outcome_too(sites: Sites) -> None:
+    options = {"model": "sklearn.linear_model.Ridge", "schema": BLEEDINGS, "validation": 0, "test": 0}
+    write_rare_outcome(sites, 3)
+    first = sites.run(network_run(**options), {"min_count": 1})
+    results = []
+    for outcome in (0, 3):
+        write_rare_outcome(sites, outcome)
+        continued = sites.run(network_run(**options, start_from=str(first.folder)), SAFE_RULES)
+        test = {"data": "patients", "test_only": True, "start_from": str(first.folder)}
+        tested = sites.run({"federated": test}, SAFE_RULES)
+        assert all(MAY_REPLACE_TARGETS in caveats_of(seen, sites) for seen in (continued, tested))
+        predicted = federated.load(continued.folder).predict([{"age": 95, "visits": 3}])
+        results.append((np.ravel(predicted).tolist(), Run.read(tested.folder).result["test_rmse"]))
+    assert results[0] == results[1]
+
+
+def test_a_result_names_the_sites_that_are_too_old_for_each_rule(tmp_path: Path) -> None:
+    study = study_of(network_run(schema=BLEEDINGS), tmp_path)
+    versions = {"east": "0.4.0.dev0+g2fab5f2", "north": "1.0.0+gbb80bcb", "west": "1.10.0"}
+    names = ["east", "north", "south", "west"]
+    caveats = rare_value_caveats(study, names, versions)
+    caveats += rare_target_caveats(study, names, versions, may_be_regression=True)
+    assert {each.kind.value: each.sites for each in caveats} == {
+        "rare-values-may-be-replaced": ("north", "south", "west"),
+        "rare-values-unprotected": ("east",),
+        "rare-targets-may-be-replaced": ("south", "west"),
+        "rare-targets-unprotected": ("east", "north"),
+    }
+    claim_of_earlier_hub = Caveat(CaveatKind.RARE_VALUES_MAY_BE_REPLACED, sites=tuple(names))
+    assert merge_caveats([claim_of_earlier_hub, *caveats[1:]]) == caveats
+    assert merge_caveats([replace(claim_of_earlier_hub, sites=("east",)), caveats[1]]) == [caveats[1]]
+
+
+@pytest.mark.parametrize(
+    ("config", "is_regression", "applies"),
+    [
+        (network_run(), True, False),
+        (network_run(schema={**schema(), "task": "multilabel"}), False, True),
+        (trees(), False, False),
+        (trees(), True, True),
+        (statistics(), False, False),
+        (statistics(target="income"), False, True),
+    ],
+)
+def test_only_a_run_that_may_have_a_target_of_values_gets_its_caveat(
+    tmp_path: Path, config: Any, is_regression: bool, applies: bool
+) -> None:
+    caveats = rare_target_caveats(study_of(config, tmp_path), NAMES, {}, may_be_regression=is_regression)
+    assert caveats == [MAY_REPLACE_TARGETS] * applies
 
 
 def test_a_silent_site_counts_by_its_rule_if_the_run_can_have_classes(tmp_path: Path) -> None:
@@ -213,6 +306,7 @@ def test_a_hidden_total_of_one_site_is_not_the_difference_of_the_other_totals(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("ROLEML_KEYS")
+    monkeypatch.setattr(Data, "rare_targets", lambda *_: None)  # as at a 1.0.0 site
     for name, ill in zip(NAMES, (2, 20), strict=True):
         rows = [f"{30 + number},{number % 2},{int(number < ill)}" for number in range(60)]
         (sites.folder / f"{name}.csv").write_text("\n".join(["age,flu,cancer", *rows]))

@@ -21,6 +21,7 @@ from roleml.core.logs import warn_once
 from roleml.library.data.batching.array_views import combine, sampler_for
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.options import BatchOptions, DataOptions
+from roleml.library.data.common.rare_targets import RareTargets
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.source import MissingItemError, Source
@@ -44,6 +45,9 @@ BEGAN_WITH_FIRST_ITEMS = (
 
 class Share:
     """A dataset with the samples of one split or client, which are read on demand. Item `i` is `(x, y)`."""
+
+    #: the changes of a site's rule `min_count` to labels that are read again; `y` has them already
+    rare_targets: RareTargets | None = None
 
     def __init__(
         self,
@@ -111,7 +115,7 @@ class Share:
     def encode_read_labels(self, indices: Array, labels: Array) -> Array:
         """Encode the labels that the source has just read for the samples `indices`."""
         encoded: Array = self.data.targets.encode_again(indices, labels)
-        return encoded
+        return encoded if self.rare_targets is None else self.rare_targets.replace(indices, encoded)
 
     def as_arrays(self) -> tuple[Array, Array]:
         """Return all preprocessed samples, and their labels."""

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import sys
 import zlib
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
@@ -23,6 +25,7 @@ from typing import Any
 import numpy as np
 
 from roleml.library.data.common.reader_tools import Array
+from roleml.library.floors import SUBMITTED
 
 #: the decision to read without workers and streams, and to keep all targets: see `data/compat.py`
 LOADS_AS_RELEASED = "loads_as_released"
@@ -32,6 +35,10 @@ RESTARTS_EACH_PASS = "restarts_each_pass"
 STREAM_LENGTHS = "stream_lengths"
 #: little-endian, so that the text means the same on every machine
 _INDEX_TYPE = "<i8"
+#: The limits in a submitted run: for the decisions as JSON, and for the sizes of the clients' shares.
+_MOST_SUBMITTED_BYTES = 8 << 20
+_MOST_SUBMITTED_CLIENTS = 10_000
+_DAMAGED = "the stored decisions about the data are damaged"
 
 
 def decisions_as_text(decisions: Mapping[str, Any]) -> str:
@@ -48,7 +55,7 @@ def decisions_from_text(text: str) -> Mapping[str, Any]:
 
     The result is cached, so the caller must not change it.
     """
-    return dict(json.loads(_decompress(text)))
+    return dict(json.loads(_decompress(text, _MOST_SUBMITTED_BYTES)))
 
 
 def indices_as_text(indices: Array | Sequence[int]) -> str:
@@ -57,9 +64,10 @@ def indices_as_text(indices: Array | Sequence[int]) -> str:
     return _compress(differences.astype(_INDEX_TYPE).tobytes())
 
 
-def indices_from_text(text: str) -> Array:
-    """Decode the int64 array that `indices_as_text` has encoded."""
-    differences = np.frombuffer(_decompress(text), _INDEX_TYPE)
+def indices_from_text(text: str, sample_count: int = 0) -> Array:
+    """Decode the int64 array that `indices_as_text` has encoded, for data with so many samples."""
+    most_bytes = np.dtype(_INDEX_TYPE).itemsize * max(sample_count, _MOST_SUBMITTED_CLIENTS)
+    differences = np.frombuffer(_decompress(text, most_bytes), _INDEX_TYPE)
     return np.cumsum(differences, dtype=np.int64)
 
 
@@ -68,9 +76,22 @@ def _compress(content: bytes) -> str:
     return base64.urlsafe_b64encode(zlib.compress(content, level=1)).decode()
 
 
-def _decompress(text: str) -> bytes:
-    """Decode URL-safe Base64, and decompress it with zlib. Raise ValueError if the text is damaged."""
+def _decompress(text: str, most_submitted_bytes: int) -> bytes:
+    """Decode URL-safe Base64, and decompress it with zlib. Raise ValueError if the text is damaged.
+
+    The limit holds only in a submitted run. A user's own runs have stored decisions of any size.
+    """
+    limit = most_submitted_bytes if os.environ.get(SUBMITTED) else sys.maxsize
+    decompressor = zlib.decompressobj()
     try:
-        return zlib.decompress(base64.urlsafe_b64decode(text))
+        content = decompressor.decompress(base64.urlsafe_b64decode(text), min(limit + 1, sys.maxsize))
     except (ValueError, zlib.error) as error:
-        raise ValueError("the stored decisions about the data are damaged") from error
+        raise ValueError(_DAMAGED) from error
+    if len(content) > limit:
+        raise ValueError(
+            f"the submitted decisions about the data expand to more than {limit:,} bytes; remove "
+            "'stored_decisions', since a site divides its own data"
+        )
+    if not decompressor.eof:
+        raise ValueError(_DAMAGED)
+    return content

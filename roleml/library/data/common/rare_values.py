@@ -60,8 +60,17 @@ class ChangedRows:
             for index in indices[places]:
                 self._cells[index][column] = 1.0
 
+    @property
+    def indices(self) -> Array:
+        """The indices of the rows that have a replaced cell."""
+        return np.array(list(self._cells), np.int64)
+
     def __call__(self, indices: Array) -> Array:
-        rows = np.array(self._take(indices))
+        return self.apply(indices, self._take(indices))
+
+    def apply(self, indices: Array, rows: Array) -> Array:
+        """Return a copy of the `rows` that have these indices, with their cells replaced."""
+        rows = np.array(rows)
         for row, index in zip(rows, indices, strict=True):
             cells = self._cells.get(index)
             if cells:

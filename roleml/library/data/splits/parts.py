@@ -200,13 +200,15 @@ class Parts:
         parts.held_out = list(stored["held_out"])
         parts.empty = list(stored.get("empty", ()))
         parts.numbers = list(stored.get("numbers", ()))
-        parts._indices = {part: indices_from_text(stored[part]["all"]) for part in PARTS}
+        parts._indices = {part: indices_from_text(stored[part]["all"], len(usable)) for part in PARTS}
         if not np.isin(np.concatenate(list(parts._indices.values())), np.flatnonzero(usable)).all():
             raise ValueError("the data lack samples with which it began")
         parts._shares = {}
         for part in PARTS:
-            ends = np.cumsum(indices_from_text(stored[part]["sizes"]))
-            parts._shares[part] = np.split(indices_from_text(stored[part]["by_client"]), ends)[:-1]
+            ends = np.cumsum(indices_from_text(stored[part]["sizes"], len(usable)))
+            parts._shares[part] = np.split(indices_from_text(stored[part]["by_client"], len(usable)), ends)[
+                :-1
+            ]
         return parts
 
     def renumbered(self, numbers: Array) -> Parts:

@@ -15,7 +15,7 @@ from roleml.library.data.common.reader_tools import LEFT_OUT, Array
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import name_of, normalise_typography, some
 from roleml.library.floors import floors, record_rare_rows, warn_owner
-from roleml.library.models.arrays import are_distributions
+from roleml.library.models.arrays import are_distributions, is_image_shape
 from roleml.library.models.fields import IGNORED
 from roleml.shared.errors import option_error
 from roleml.shared.limits import check_limit
@@ -136,6 +136,15 @@ class Targets:
     def shape(self) -> tuple[int, ...]:
         """The shape of one sample's label."""
         return self.y.shape[1:] if self.counts is None else self.counts.shape
+
+    @property
+    def has_value_columns(self) -> bool:
+        """True if a sample's target is one or more numbers or flags: no single class, text, image or mask."""
+        if not self.are_whole or is_image_shape(self.shape):
+            return False
+        if self.task == "classification":
+            return self.y.ndim == 2 and len(self._source.target) > 1
+        return self.task in ("regression", "multilabel")
 
     def class_counts(self, indices: Array, class_count: int) -> Array:
         """Count each class in the labels of these samples. All counts are 0 if they are unknown."""
