@@ -19,6 +19,7 @@ from roleml.cli.broker.hosted import (
     parse_host,
     renew_certificate,
 )
+from roleml.cli.broker.old_data import old_data_advice
 from roleml.cli.command import at_least
 from roleml.messaging.rabbitmq.private.broker import (
     ADMIN,
@@ -145,7 +146,14 @@ def up(arguments: argparse.Namespace) -> int:
         else:
             endpoint.write(broker.folder)
     except BrokerNotUpError as error:
-        print(f"roleml broker up: {error}", file=sys.stderr)
+        advice = old_data_advice(
+            str(error),
+            broker.folder,
+            down_command(arguments),
+            for_sites=endpoint is not None,
+            is_default=arguments.folder is None,
+        )
+        print(f"roleml broker up: {advice or error}", file=sys.stderr)
         return 1
     if endpoint and valid_until and not arguments.json:
         print(f"RabbitMQ {how}, for other machines at amqps://{endpoint}\n")

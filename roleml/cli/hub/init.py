@@ -42,7 +42,12 @@ def register(hub: Parser) -> None:
     """Add `init` to `roleml hub`."""
     parser = hub.add_verb("init", description=DESCRIPTION, epilog=EPILOG)
     add = parser.add_argument
-    add("folder", metavar="FOLDER", type=Path, help="the hub's folder, whose name is the default vhost")
+    add(
+        "folder",
+        metavar="FOLDER",
+        type=Path,
+        help="the hub's folder, whose name is the default vhost of a new study",
+    )
     add(
         "--broker",
         metavar="URL",

@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import sys
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
@@ -69,6 +70,10 @@ class StudyBroker:
         except MsgConnectionError as error:
             return error
         return None
+
+    def has_study(self) -> bool:
+        """Return True if the broker knows the hub of the study. Raises MsgConnectionError."""
+        return any(user["name"] == f"{self.public.vhost}.{HUB}" for user in self.api.get("users"))
 
     def provision(self, members: Membership, file: Path) -> dict[str, str]:
         """Update the broker's users and the `file` of passwords, and return the password of each name.
@@ -137,8 +142,21 @@ class StudyBroker:
             self.api.import_definitions(definitions)
 
 
-def find_broker(arguments: argparse.Namespace) -> StudyBroker:
-    """Return the broker of --broker, of ROLEML_BROKER, or of `roleml broker up --host`, in this order."""
+def own_vhost(folder: Path, hub_url: BrokerURL | None, users: Collection[str]) -> str | None:
+    """Return the vhost of an existing study, from the hub's URL or the `users` in its file of passwords."""
+    if hub_url is not None and hub_url.vhost != "/":
+        return hub_url.vhost
+    vhosts = [user.removesuffix(f".{HUB}") for user in users if user.endswith(f".{HUB}")]
+    if folder.resolve().name in vhosts:
+        return folder.resolve().name
+    return vhosts[-1] if vhosts else None
+
+
+def find_broker(arguments: argparse.Namespace, vhost: str | None = None) -> StudyBroker:
+    """Return the broker of --broker, of ROLEML_BROKER, or of `roleml broker up --host`, in this order.
+
+    Unless its URL names a vhost, it has the study's `vhost`. That of a new study is the name of its folder.
+    """
     url = chosen_broker(arguments.broker, "")
     management = arguments.management
     endpoint = None
@@ -149,7 +167,7 @@ def find_broker(arguments: argparse.Namespace) -> StudyBroker:
     try:
         local = _administrator_url(url)
         if local.vhost == "/":
-            local = replace(local, vhost=arguments.folder.resolve().name)
+            local = replace(local, vhost=vhost or arguments.folder.resolve().name)
         api = ManagementAPI.beside(local, management, logs_in=True)
     except ValueError as error:
         raise CommandError(str(error)) from error

@@ -12,7 +12,16 @@ from typing import Any
 
 from roleml.cli.broker.provision import DEFAULT_USERS
 from roleml.cli.hub.membership import Membership, changed_membership
-from roleml.cli.hub.study_broker import StudyBroker, default_authority, find_broker
+from roleml.cli.hub.revocations import (
+    former_members,
+    is_person,
+    open_runs_of,
+    record_revocations,
+    remove_trust,
+    without_trust,
+)
+from roleml.cli.hub.study_broker import StudyBroker, default_authority, find_broker, own_vhost
+from roleml.hosting.foreground import describe
 from roleml.hub.at_hub.invitations import (
     SUFFIX,
     changed_login_keys,
@@ -27,7 +36,9 @@ from roleml.hub.common.messages import HUB
 from roleml.hub.site_rules.settings import HubSettings, read_settings
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords
 from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
+from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.monitoring.problems import certificate_warnings
+from roleml.shared.printable import printable
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
@@ -44,18 +55,31 @@ def update_study(arguments: argparse.Namespace) -> None:
     folder: Path = arguments.folder
     file = folder / "hub.yaml"
     before = read_settings(HubSettings, file if file.exists() else None)
-    with_password = {user.rpartition(".")[2] for user in read_passwords(folder / DEFAULT_USERS)}
-    members = changed_membership(arguments, before, with_password)
-    changes = read_rules_file(arguments.device_file) if arguments.device_file else {}
+    broker_users = read_passwords(folder / DEFAULT_USERS)
+    members = changed_membership(arguments, before, {user.rpartition(".")[2] for user in broker_users})
+    former = former_members(before, members) if members.removed or arguments.device_file else set()
+    changes = _read_changes(arguments.device_file, former)
     rules = stored_rules(folder)
     require_known_invitations(folder)
-    broker = find_broker(arguments)
+    hub_url = _parse_hub_url(before)
+    vhost = own_vhost(folder, hub_url, broker_users)
+    broker = find_broker(arguments, vhost)
     _refuse_unintended_move(arguments, broker, before, members)
+    if members.removed or members.rotated:
+        _require_broker_of_study(broker, hub_url, vhost)
     expiring = certificate_warnings(certificate_ends(broker.local))
     for warning in filter(None, [key_usage_warning(broker.local), *expiring]):
         _warn(warning)
 
     passwords = broker.provision(members, folder / DEFAULT_USERS)
+    try:
+        record_revocations(before, members)
+    except (OSError, CommandError) as error:  # the logins have ended, so the files must follow
+        _warn(f"the hub's audit log lacks this change: {describe(error)}")
+    if changed_files := remove_trust(folder, former):
+        names = some_of([each.name for each in changed_files])
+        print(f"deleted the signing keys of removed users from 'trusts' in {names}")
+        rules = stored_rules(folder)
     hub_login = _hub_login(broker, passwords[HUB])
     changed_at_hub = changed_login_keys(file, hub_login)
     moved_keys = [key for key in changed_at_hub if key != "password"] if before.password else []
@@ -106,8 +130,82 @@ def update_study(arguments: argparse.Namespace) -> None:
         steps.append(
             ("on the other sites", "compare and accept the keys, once 'roleml runs' shows the change")
         )
+    steps += _steps_about_users(folder, before, members)
+    _warn_about_strangers(rules, members)
     _print_summary(folder, invited, members, steps)
     _warn_about_address(broker)
+
+
+def _read_changes(file: Path | None, former: set[str]) -> dict[str, Any]:
+    """Return the keys of --device-file, without the signing keys of `former` users."""
+    keys = read_rules_file(file) if file else {}
+    changes = without_trust(keys, former)
+    if changes != keys:
+        names = some_of(sorted(former.intersection(keys["trusts"])))
+        _warn(f"{file} still trusts the removed user {names}; no invitation gets that key. Delete it there")
+    return changes
+
+
+def _parse_hub_url(settings: HubSettings) -> BrokerURL | None:
+    """Return the broker in the hub's file, or None if it has no valid one. This command replaces it then."""
+    try:
+        return BrokerURL.parse(settings.broker, HUB) if settings.broker else None
+    except ValueError:
+        return None
+
+
+def _require_broker_of_study(broker: StudyBroker, hub_url: BrokerURL | None, vhost: str | None) -> None:
+    """Raise CommandError if the logins that should end are in another vhost, or at another broker.
+
+    A restored broker at the study's address has no logins yet.
+    """
+    addresses = (broker.public.hosts, broker.local.hosts)
+    if vhost not in (None, broker.public.vhost):
+        problem = f"the logins of this study are in the vhost {vhost!r}, not in {broker.public.vhost!r}"
+        advice = "Remove the vhost from the broker's URL"
+    elif hub_url and hub_url.hosts not in addresses and not broker.has_study():
+        problem = f"the logins of this study are at {hub_url.hosts[0][0]}, not at {broker.public.hosts[0][0]}"
+        advice = "Name that broker with --broker"
+    else:
+        return
+    raise CommandError(
+        f"{problem}; nothing was changed. {advice}. To move the study, first run this command "
+        "without any names"
+    )
+
+
+def _steps_about_users(folder: Path, before: HubSettings, members: Membership) -> list[Step]:
+    """Return the steps for what outlasts a user's login: her signing key at the sites, and her open runs."""
+    steps = []
+    if removed := [name for name in members.removed if is_person(before, name)]:
+        text = (
+            f"delete {', '.join(removed)} from 'trusts' in your invitation, if it is there.\n"
+            "Until then, your site runs any code with that signature"
+        )
+        steps.append(("on each site", text))
+    for user in (name for name in members.rotated if is_person(before, name)):
+        login = f"--broker {shlex.quote(str(folder / f'{user}{SUFFIX}'))}"
+        runs = open_runs_of(before, user)
+        if runs is None:
+            text = f"the open runs of {user} go on, also those of a thief; to see them: roleml runs {login}"
+            steps.append(("on this machine", text))
+        elif runs:
+            lines = [
+                f"the open runs of {user} go on. Stop any that {user} has not submitted:",
+                *(f"roleml stop {run.number} {login}  # {printable(run.name)}, {run.state}" for run in runs),
+            ]
+            steps.append(("on this machine", "\n".join(lines)))
+    return steps
+
+
+def _warn_about_strangers(rules: dict[str, Any], members: Membership) -> None:
+    """Warn if the study's rules trust somebody who is not a user, such as one whom 1.0.0 has removed."""
+    strangers = sorted(set(rules.get("trusts") or ()) - {*members.users, *members.admins})
+    if strangers:
+        _warn(
+            f"new sites get the signing key of {some_of(strangers)}, who is not a user of this hub; for a "
+            f"removed user, delete it from 'trusts' in {RULES_FILE}, hub.yaml and each site's invitation"
+        )
 
 
 def _refuse_unintended_move(

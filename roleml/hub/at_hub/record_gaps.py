@@ -20,7 +20,8 @@ logger = logging.getLogger("roleml.hub")
 def mark_gaps(record: Record, state: State, *, has_second_copy: bool) -> None:
     """Log and record the runs of which events are missing, or that no second copy of the queue can tell."""
     try:
-        lines = record.lines()
+        # `roleml hub init` may have added lines before the hub's first start
+        lines = [line for line in record.lines() if line.number or line.event == UNVERIFIED]
         marks = list(_find_gaps(lines, state))
         for warning in gap_warnings(marks):
             logger.warning("%s", warning)

@@ -150,6 +150,12 @@ class Store:
             copy.submissions.remove(digest)
 
 
+def stored_state(place: Place) -> State | None:
+    """Return the state in one place, or None if it is missing or damaged. Raises as `Store.load`."""
+    value = place.get(QUEUE)
+    return None if value is None else _decode_state(value)
+
+
 def _decode_state(value: bytes) -> State | None:
     """Return the state in a stored copy of the queue, or None with a warning if the copy is damaged."""
     try:

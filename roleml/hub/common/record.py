@@ -7,6 +7,7 @@ lines are rewritten too.
 from __future__ import annotations
 
 import datetime
+import getpass
 import hashlib
 import json
 import os
@@ -32,7 +33,7 @@ UNVERIFIED = "unverified"
 
 @dataclass(frozen=True)
 class Line:
-    """One event of a run. The file omits the fields that have their default."""
+    """One event of a run, or of the hub with the `number` 0. The file omits fields with their default."""
 
     event: str
     #: the run: its number at the hub, its submitter, its name, and the digest of its submission
@@ -56,6 +57,14 @@ class Line:
     code_digest: str = ""
     #: in a run's first line at a site: its id, if files that the record does not know have taken the next one
     run_id: str = ""
+
+
+def login_name() -> str:
+    """Return the name under which the system knows the person who runs this command."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # the user of a container may have no name
+        return f"uid {os.getuid()}"
 
 
 def gap_warnings(lines: Iterable[Line]) -> list[str]:
