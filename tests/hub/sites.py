@@ -187,7 +187,7 @@ class Sites:
 
     def _process(self, settings: DeviceSettings, run: Assignment, submission: Any) -> Any:
         folder = self.folder / str(settings.name) / "parts" / run.token
-        results = self._seen.folder if settings.name == HUB else folder / "results"
+        results = self._seen.folder if settings.name == HUB else folder.parents[1] / "runs" / str(run.number)
         for each in (folder, results):
             each.mkdir(parents=True, exist_ok=True)
         (folder / SUBMISSION).write_bytes(submission.pack())

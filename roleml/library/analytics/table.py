@@ -15,6 +15,7 @@ from roleml.library.analytics.search import LARGEST, Columns
 from roleml.library.data.common.rare_targets import RareTargets
 from roleml.library.data.data import Data, shared
 from roleml.library.data.splits.holdout import NO_GROUP
+from roleml.library.data.splits.site_rules import counted_indices
 from roleml.library.data.tables.table_source import TableSource
 from roleml.library.floors import floors
 from roleml.shared.errors import option_error
@@ -117,7 +118,8 @@ class ClientTable:
 
         if floors().least_rows == 1 or not len(rows):
             return take(rows)
-        return RareTargets(take, data.counted_indices(part, self._client)).replace(rows, take(rows))
+        counted = counted_indices(data.parts, part, self._client, rows)
+        return RareTargets(take, counted).replace(rows, take(rows))
 
 
 #: the released name

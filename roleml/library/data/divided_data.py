@@ -37,7 +37,7 @@ from roleml.library.data.reader_choice import open_source
 from roleml.library.data.splits.divisions import error_of_division, warnings_of_division
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import checksum
-from roleml.library.data.splits.site_rules import apply_min_count, require_client
+from roleml.library.data.splits.site_rules import apply_min_count, counted_indices, require_client
 from roleml.library.data.splits.targets import Targets
 from roleml.library.data.tables.far_values import column_scales
 from roleml.library.floors import floors, warn_owner
@@ -156,33 +156,14 @@ class Data:
         if floors().least_rows == 1:
             return indices
         if self.source.raw and self.targets.has_value_columns:
-            kept = samples_without_rare_targets(
-                self.targets.y.__getitem__, self.counted_indices(part, client)
-            )
+            counted = counted_indices(self.parts, part, client, indices)
+            kept = samples_without_rare_targets(self.targets.y.__getitem__, counted)
             indices = indices[np.isin(indices, kept)]
         has_classes = self.targets.task == "classification" and self.targets.y.ndim == 1
         classes = self.targets.y if has_classes else None
         if part == "all":
             return apply_min_count(indices, part, classes, indices)
         return apply_min_count(indices, part, classes, self.parts.indices("train", client))
-
-    def counted_indices(self, part: str, client: int | str | None = None) -> Array:
-        """Return the samples among which `min_count` looks for rare values in a split.
-
-        In a small validation or test split, most values would be rare, so all samples count for these.
-        """
-        if part not in ("train", "all"):
-            return self.parts.indices("all", client)
-        if self.source.raw and self.targets.has_value_columns:  # `indices` depends on this result
-            return self.parts.indices(part, client)
-        return self.indices(part, client)
-
-    def rare_targets(self, part: str, client: int | str | None = None) -> RareTargets | None:
-        """Return the changes of a site's rule `min_count` to the labels of a split, if that rule applies."""
-        if floors().least_rows == 1 or self.source.raw or not self.targets.has_value_columns:
-            return None
-        counted = self.counted_indices(part, client)
-        return RareTargets(self.targets.y.__getitem__, counted) if len(counted) else None
 
     def size(self, part: str = "train", client: int | str | None = None) -> int:
         """Return the number of samples in the split `part`, of one client or, by default, of all clients."""
@@ -238,11 +219,12 @@ class Data:
         transform = BatchTransform(self.schema, part, self.options)
         y = self.targets.y[indices] if self.targets.are_whole else None
         take = self._take
+        rare_targets = None
         if floors().least_rows > 1:
-            counted = self.counted_indices(part, client)
+            counted = counted_indices(self.parts, part, client, indices)
             if len(counted):
                 take = self.source.without_rare_values(take, counted)
-        rare_targets = self.rare_targets(part, client)
+                rare_targets = self._rare_targets(counted)
         if rare_targets is not None and y is not None:
             y = rare_targets.replace(indices, y)
         number = self._client_number(client) if self.clients else None
@@ -250,6 +232,12 @@ class Data:
         share = make_share(take, indices, y, self.schema, transform, data=self, client=number)
         share.rare_targets = rare_targets
         return share
+
+    def _rare_targets(self, counted: Array) -> RareTargets | None:
+        """Return the changes of a site's rule `min_count` to the labels of these samples, if it applies."""
+        if floors().least_rows == 1 or self.source.raw or not self.targets.has_value_columns:
+            return None
+        return RareTargets(self.targets.y.__getitem__, counted)
 
     def labels(self, indices: Array) -> Array:
         """Return the encoded labels of these samples. Those that are not kept in memory are read."""
@@ -509,8 +497,7 @@ class Data:
         """
         source = self.source
         targets = self.targets
-        part = "train" if self.size("train") else "all"
-        train = self.indices(part)
+        train = self.indices("train" if self.size("train") else "all")
         if not len(train):
             raise ValueError(f"{self.name} has no {source.noun} that can be used: {some(self.warnings)}")
         schema = Schema(targets.task, targets.classes, target=source.target, samples=len(train))
@@ -518,7 +505,7 @@ class Data:
             schema = replace(schema, target_pixels=math.prod(targets.shape))
         elif targets.task == "regression":
             y = targets.y[train]
-            rare_targets = self.rare_targets(part)
+            rare_targets = self._rare_targets(train)
             if rare_targets is not None:
                 y = rare_targets.replace(train, y)
             rows = y.reshape(len(y), -1)

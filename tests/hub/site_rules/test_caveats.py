@@ -306,7 +306,7 @@ def test_a_hidden_total_of_one_site_is_not_the_difference_of_the_other_totals(
     sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("ROLEML_KEYS")
-    monkeypatch.setattr(Data, "rare_targets", lambda *_: None)  # as at a 1.0.0 site
+    monkeypatch.setattr(Data, "_rare_targets", lambda *_: None)  # as at a 1.0.0 site
     for name, ill in zip(NAMES, (2, 20), strict=True):
         rows = [f"{30 + number},{number % 2},{int(number < ill)}" for number in range(60)]
         (sites.folder / f"{name}.csv").write_text("\n".join(["age,flu,cancer", *rows]))

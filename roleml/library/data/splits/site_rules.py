@@ -40,6 +40,14 @@ def require_client(parts: Parts, client: int | str) -> None:
     floors().require_client_rows(rows)
 
 
+def counted_indices(parts: Parts, part: str, client: int | str | None, indices: Array) -> Array:
+    """Return the samples among which `min_count` looks for the rare values in the `indices` of a split.
+
+    In a small validation or test split, most values would be rare, so all samples count for these.
+    """
+    return indices if part in ("train", "all") else parts.indices("all", client)
+
+
 def apply_min_count(indices: Array, part: str, labels: Array | None, train: Array) -> Array:
     """Filter the sample `indices` of the split `part` by the site's privacy rule `min_count`.
 
