@@ -12,8 +12,8 @@ _FEATURE_FLAGS = re.compile(
 )
 
 _PROBLEM = """\
-this RabbitMQ cannot open the data in {folder}, which are from another version of it. \
-It only upgrades data step by step, with all feature flags enabled before each step.
+this RabbitMQ cannot open the data in {folder}, which are from another version of it.
+RabbitMQ only upgrades data step by step, with all feature flags enabled before each step.
 
 To lose nothing, go back to the earlier RabbitMQ, and follow https://www.rabbitmq.com/docs/upgrade
 

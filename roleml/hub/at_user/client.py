@@ -28,6 +28,7 @@ from roleml.hub.common.submission import Submission
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.observers import OBSERVER_ROLE, new_session, owner_of
 from roleml.messaging.progress import TransferProgress
+from roleml.shared.errors import RoleMLError
 from roleml.shared.usage import CommandError
 
 #: The interval of questions to a hub that is offline, or whose release sends no notices.
@@ -53,6 +54,7 @@ class HubClient(Role):
         self._is_listening = False
         #: False once the hub has turned out to have an earlier release
         self._gets_notices = True
+        self._has_login = True
 
     def submit(self, submission: Submission) -> int | None:
         """Queue a run, and return its number. None means that the broker stores it for an offline hub."""
@@ -112,7 +114,7 @@ class HubClient(Role):
 
     def stop_following(self) -> None:
         """Tell the hub that this session needs no further notices."""
-        if self._is_listening and self._gets_notices:
+        if self._is_listening and self._gets_notices and self._has_login:
             send_notice(self, HUB, LEAVING)
 
     def _views_until(self, number: int, end_s: float) -> Iterator[RunView]:
@@ -160,25 +162,38 @@ class HubClient(Role):
 
     def ask(self, service: str, **args: Any) -> Any:
         """Call a service of `roleml.hub.at_hub.role.Hub`."""
-        try:
-            with _translate_hub_errors():
-                return self.call(HUB_ROLE, service, args)
-        except MsgConnectionError:
-            self._require_login()
-            raise
+        with self._explain_ended_login(), _translate_hub_errors():
+            return self.call(HUB_ROLE, service, args)
 
-    def _require_login(self) -> None:
-        """Raise CommandError if the broker will not accept this user's login again."""
-        assert isinstance(self.base, BaseActor)
-        if mailbox_of(self.base).transport.login_refused_s > LONGEST_REFUSAL_S:
+    def stop_if_login_ends(self, closed: threading.Event) -> None:
+        """Wait until `closed` is set, or the broker will not accept this user's login again.
+
+        In the second case, stop the actor, whose calls would wait for a new connection for ever.
+        """
+        actor = self.base
+        assert isinstance(actor, BaseActor)
+        while not closed.wait(POLL_S):
+            if mailbox_of(actor).transport.login_refused_s > LONGEST_REFUSAL_S:
+                self._has_login = False
+                actor.stop(0)
+                return
+
+    @contextmanager
+    def _explain_ended_login(self) -> Iterator[None]:
+        """Replace the error of a call that `stop_if_login_ends` has ended."""
+        try:
+            yield
+        except RoleMLError as error:
+            if self._has_login:
+                raise
             raise CommandError(
                 f"the broker has ended the login of {owner_of(self.profile.name)}: the hub's operator has "
                 "removed this user, or changed the password. Ask for a new invitation"
-            )
+            ) from error
 
     def _send_order(self, channel: str, **args: Any) -> int | None:
         """Call a task of the hub, and return the run's number. Return None if the hub is offline."""
-        with _translate_hub_errors():
+        with self._explain_ended_login(), _translate_hub_errors():
             task = self.call_task(HUB_ROLE, channel, args)
             while True:
                 try:
@@ -211,10 +226,18 @@ def connect(broker: str | None = None, name: str | None = None) -> Iterator[HubC
     user, url = user_login(broker, name)
     actor = BaseActor(Context.build(ActorProfile(new_session(user))), broker=url)
     client = HubClient()
+    closed = threading.Event()
+    watcher = threading.Thread(
+        target=client.stop_if_login_ends, args=(closed,), name="roleml-login", daemon=True
+    )
     try:
         actor.add_role(OBSERVER_ROLE, client)
         actor.start()
+        watcher.start()
         yield client
     finally:
+        closed.set()
+        if watcher.is_alive():
+            watcher.join()
         client.stop_following()
         actor.stop(CHECK_S)

@@ -130,6 +130,30 @@ def test_a_node_that_does_not_start_is_stopped_and_says_why(
 
 
 @pytest.mark.parametrize(
+    ("options", "remedy"),
+    [("", "roleml broker down --folder b --delete"), ("--host hub.example", "mv {0}/data {0}/old-data")],
+)
+def test_data_of_a_much_older_rabbitmq_get_advice_that_says_what_is_lost(
+    children: Mock,
+    options: str,
+    remedy: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def fail(*_: object, output: Path, **__: object) -> Mock:
+        flag = "`stream_filtering`: required feature flag not enabled! It must be enabled before upgrading"
+        touch(output, f"now [error] <0.209.0> Feature flags: {flag} RabbitMQ.")  # as RabbitMQ 4.3 says it
+        return Mock(exit_code=1)
+
+    monkeypatch.setattr(module, "raise_open_files_limit", Mock())
+    children.run.side_effect = fail
+    assert up(options) == 1
+    advice = capsys.readouterr().err
+    assert remedy.format(Path("b/node1").resolve()) in advice
+    assert ("You lose the" in advice, "stream_filtering" in advice) == (True, False)
+
+
+@pytest.mark.parametrize(
     ("options", "error"),
     [("--definitions list.json", "must contain a mapping"), ("--config absent", "cannot read absent"),
      ("--server absent", "does not contain a RabbitMQ"), ("--management", "port 17000 is in use"),
