@@ -14,25 +14,11 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from roleml.hub.common.variables import SETTING_VARIABLES
+
 MOUNT_TABLE = Path("/proc/self/mounts")
 
-#: The variables that change what a machine does. Each is named in full, so that no secret matches by chance.
-_VARIABLES = (
-    # RoleML and Python. The time zone decides the meaning of `hours`.
-    "ROLEML_BROKER_USER ROLEML_DEVICE ROLEML_KEYS ROLEML_SHARE ROLEML_THRESHOLD PYTHONPATH TMPDIR TZ "
-    "ROLEML_SPOOL_FOLDER ROLEML_SPOOL_FROM_MB ROLEML_SPOOL_LIMIT_MB "
-    # GPUs
-    "CUDA_VISIBLE_DEVICES CUDA_DEVICE_ORDER CUDA_HOME CUBLAS_WORKSPACE_CONFIG LD_LIBRARY_PATH "
-    "HIP_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES HSA_OVERRIDE_GFX_VERSION ZE_AFFINITY_MASK "
-    "PYTORCH_ALLOC_CONF PYTORCH_CUDA_ALLOC_CONF "
-    # threads
-    "OMP_NUM_THREADS OPENBLAS_NUM_THREADS MKL_NUM_THREADS "
-    # downloaded models and data
-    "HF_HOME HF_HUB_CACHE HF_DATASETS_CACHE HF_HUB_OFFLINE HF_DATASETS_OFFLINE TRANSFORMERS_CACHE "
-    "TRANSFORMERS_OFFLINE TORCH_HOME SCIKIT_LEARN_DATA XDG_CACHE_HOME "
-    # the network
-    "SSL_CERT_FILE SSL_CERT_DIR REQUESTS_CA_BUNDLE NO_PROXY no_proxy"
-).split()
+_VARIABLES = ("ROLEML_BROKER_USER", *SETTING_VARIABLES)
 #: The variables with a URL, which is a secret if it has a login or a query.
 _URL_VARIABLES = ("HF_ENDPOINT", "HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy")
 #: The secrets that a run may need.

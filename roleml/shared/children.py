@@ -49,6 +49,8 @@ class Child:
     control: Connection | None = None
     exit_code: int | None = None
     """Negative for a signal. It is set after all output was passed on, and `on_end` has returned."""
+    #: returns the id of the process that gets the signals, given `pid`. A wrapper may not pass them on
+    signalled_pid: Callable[[int], int] = lambda pid: pid
 
     def send(self, message: object) -> None:
         """Send a message to a process of `Children.call`, unless it has ended."""
@@ -60,7 +62,7 @@ class Child:
         """Send a signal, unless the process has ended."""
         if self.exit_code is None and self.poll() is None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, number)
+                os.kill(self.signalled_pid(self.pid), number)
 
 
 class Children:

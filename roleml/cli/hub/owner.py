@@ -138,7 +138,7 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
     decline = f"no:  roleml stop {run.number} --device {record.folder}"
     if run.use is not None and run.needs_trust:
         say(
-            f"run {run.id} waits for your trust. Its code would get all rights of this site, so read it",
+            f"run {run.id} waits for your trust. Its code would get {run.use.rights}, so read it",
             f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
             decline,
         )

@@ -122,7 +122,11 @@ def _print_unit(command: str, options: dict[str, Any]) -> int:
         for each in filter(None, value if isinstance(value, list) else [value]):
             words += [flag, str(each)]
     paths = [file, settings.folder, getattr(settings, "script", None), *settings.data.values()]
-    print(unit(words, filter(None, paths)), end="")
+    further_variables = []
+    if settings.sandbox is not None:
+        paths += settings.sandbox.read
+        further_variables.append("PATH")  # for a bwrap that the owner has installed without root
+    print(unit(words, filter(None, paths), further_variables=further_variables), end="")
     withheld = withheld_variables()
     if withheld:
         print(

@@ -64,7 +64,7 @@ class Deliveries:
         folder = self._folder / f"run-{ticket.number}-{ticket.digest}"
         try:
             self._added[ticket.number] = Delivery.create(folder, ticket, packed, results)
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, RecursionError) as error:
             reason = describe(error) if isinstance(error, OSError) else str(error)
             logger.warning("the model of run %d cannot be delivered: %s", ticket.number, reason)
             self._added[ticket.number] = f"{UNDELIVERABLE}: {reason}"

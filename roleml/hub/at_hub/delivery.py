@@ -29,6 +29,7 @@ from roleml.hub.common.delivery import (
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import HUB, CheckIn, from_mapping
 from roleml.hub.common.submission import Packed, Submission
+from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.library.conductor.helpers import match_actors
 from roleml.runs.folder import PREDICTOR
 from roleml.shared.replacing import replace_text, replacing
@@ -74,14 +75,17 @@ class Delivery:
         weights = next((name for name in WEIGHT_FILES if (results / name).is_file()), None)
         if weights is None or not (results / PREDICTOR).is_file():
             raise ValueError("the run has stored no model that can predict")
-        description = json.loads((results / PREDICTOR).read_bytes())
+        with open_regular_file(results, PREDICTOR) as file:
+            description = json.load(file)
+        if not isinstance(description, dict):
+            raise ValueError(f"the run's {PREDICTOR} does not describe a model")
         if description.get("partial"):
             raise ValueError("the run's model lacks the layers that stay at each site")
         folder.mkdir(parents=True, exist_ok=True)
         with replacing(folder / SUBMISSION) as draft:
             draft.write_bytes(Submission.unpack(packed).without_weights().pack())
-        with replacing(folder / weights) as draft:
-            shutil.copyfile(results / weights, draft)
+        with open_regular_file(results, weights) as file, replacing(folder / weights) as draft, draft.open("wb") as copy:
+            shutil.copyfileobj(file, copy)
         replace_text(folder / PREDICTOR, json.dumps(description_for_sites(description), indent=1) + "\n")
         files = {name: OfferedFile.of(folder / name) for name in (SUBMISSION, PREDICTOR, weights)}
         fleet = ticket.fleet

@@ -39,6 +39,8 @@ _OF_DEVICE = f"""\
 #
 # This file has the rules of your site. You may change them at any time, without a restart.
 # To run the code of users, add the line that their 'roleml key' prints, or 'ask_to_trust: true'.
+# 'sandbox: true' hides your other files and your network from that code. The code can still read and send
+# the run's data, skip noise and charges, and pose as your site.
 # {IDENTIFIERS} withholds columns such as patient_id. To allow one, add 'allow_identifiers: [NAME]'.
 # Behind an HTTP proxy, add 'proxy: http://HOST:PORT', and restart.
 """

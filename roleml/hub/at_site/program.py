@@ -20,6 +20,10 @@ from roleml.hosting.foreground import FAILED, run_gracefully, start
 from roleml.hosting.launch import chosen_broker
 from roleml.hosting.ready_file import prepare_ready_file, present_while
 from roleml.hub.at_site.device import Device
+from roleml.hub.at_site.trial import WaitingRuns
+from roleml.hub.common.site_use import SANDBOX_LIMIT
+from roleml.hub.execution.sandbox.readiness import CANNOT_START
+from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.hub.common.login import login
 from roleml.hub.common.messages import HUB, HUB_ROLE
 from roleml.hub.common.signatures import require_cryptography
@@ -124,7 +128,7 @@ def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) 
     if name in RESERVED:
         raise CommandError(f"a site cannot be named {name}; choose another name with --name")
     return stand_by(
-        name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault
+        name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault, file
     )
 
 
@@ -171,11 +175,12 @@ def stand_by(
     ready_file: Path | None,
     add_roles: Callable[[BaseActor, Path], object],
     fault: Callable[[], str],
+    file: Path | None = None,
 ) -> int:
     """Connect as the machine `name`, and supervise its runs until a signal. Return the exit code.
 
     `add_roles` gets the actor and the machine's folder before the start. `fault` returns a text while the
-    file of settings is invalid, and the machine then pauses.
+    `file` of settings is invalid, and the machine then pauses.
     """
     folder = Path(settings().folder or f"roleml-{name}").absolute()
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -185,16 +190,21 @@ def stand_by(
         prepare_ready_file(ready_file)
     configure_logging(name)
     record = None if name == HUB else SiteRecord(folder)
-    parts = Supervisor(name, url, folder, settings, fault, record=record)
+    settings_file = str(file.absolute()) if file else ""
+    login_files = list(filter(None, [settings_file, *BrokerURL.parse(url, name).login_files]))
+    parts = Supervisor(name, url, folder, settings, fault, record=record, login_files=login_files)
     failed = threading.Event()
     login_ended = threading.Event()
+    parts.reclaim_folders()
     parts.require_known_formats()
     keys = Keyring()
     keys.open(settings())
     if name != HUB:
         for line in describe_rules(settings()):
             logger.info("%s", line)
-    if not parts.paused():
+    if settings().sandbox is not None:
+        logger.info("its runs get a sandbox. %s", SANDBOX_LIMIT)
+    if parts.paused() in ("", CANNOT_START):  # the owner's commands show why the sandbox cannot start
         require_writable(folder)
         if record is not None:
             for warning in record.lost_files():
@@ -214,7 +224,8 @@ def stand_by(
         if record is not None:
             record.show_lockout("")
         add_roles(actor, folder)
-        actor.add_role("device", Device(settings, parts, keys=keys, record=record))
+        waiting = record and WaitingRuns(folder, settings_file, login_files)
+        actor.add_role("device", Device(settings, parts, keys=keys, record=record, waiting=waiting))
         mailbox_of(actor).on_presence(on_presence)
         actor.when_returned(lambda *_: failed.set())
         start(actor, signals)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from roleml.hub.common.messages import Assignment
-from roleml.shared.replacing import replace_text
+from roleml.hub.common.untrusted_files import replace_entry
 
 _FILE = "available.json"
 
@@ -44,4 +44,4 @@ class Availability:
 
     def write(self, folder: Path) -> None:
         """Replace the file in the folder of a part. A reader never sees half of it."""
-        replace_text(folder / _FILE, json.dumps(vars(self)), durable=False)
+        replace_entry(folder / _FILE, json.dumps(vars(self)))

@@ -6,6 +6,11 @@ from dataclasses import dataclass, field
 
 #: the remark after each fact that the site cannot verify
 HUBS_WORD = "(on the hub's word)"
+#: the entry of `Use.protection` for the rule `sandbox`, and the limit that goes with each mention of it
+SANDBOX = "sandbox"
+SANDBOX_LIMIT = (
+    "Signed code can still read and send the run's data, skip noise and charges, and pose as this machine"
+)
 
 
 @dataclass(frozen=True)
@@ -51,6 +56,16 @@ class Use:
         """True if the run has finished, so that the site only stores its model."""
         return bool(self.delivers) and not self.roles
 
+    @property
+    def is_sandboxed(self) -> bool:
+        """True if the site runs it in a sandbox. An approval then does not cover a run without one."""
+        return SANDBOX in self.protection
+
+    @property
+    def rights(self) -> str:
+        """The words for what the run's signed code would get."""
+        return "the run's data and this site's login" if self.is_sandboxed else "all rights of this site"
+
     def covers(self, other: Use) -> bool:
         """Tell whether another use does nothing beyond this one. `min_count` is the owner's own choice."""
         promised = {each for each in self.protection if not each.startswith("min_count")}
@@ -73,8 +88,13 @@ class Use:
             data = "none: the run has finished, and nothing of it runs here"
             return [("purpose", purpose), ("model", self.model), ("delivers", delivers), ("data", data)]
         code = "only installed code"
-        if self.signed:
+        sandbox = ""
+        if self.signed and self.is_sandboxed:
+            code = "its own, signed, in a sandbox"
+            sandbox = f"on: it hides your other files and your network. {SANDBOX_LIMIT}"
+        elif self.signed:
             code = "its own, signed, with all rights of the site"
+            sandbox = "off: the code can reach your other files and your network"
         other_sites = "the hub has not named them"
         smallest_sum = ""
         if self.is_open:
@@ -89,7 +109,8 @@ class Use:
             rounds = f"up to {rounds}"
         columns = "all that the rules allow" if self.columns is None else ", ".join(self.columns)
         epsilon = "the site adds no noise" if self.epsilon is None else f"up to {self.epsilon:.3g}"
-        protection = "; ".join(self.protection).replace("this device", "this site")  # see `Noise.__str__`
+        protection = "; ".join(each for each in self.protection if each != SANDBOX)  # it hides no data
+        protection = protection.replace("this device", "this site")  # see `Noise.__str__`
         return [
             ("purpose", purpose),
             ("model", self.model),
@@ -99,6 +120,7 @@ class Use:
             ("each round", self.rows_per_round and f"{self.rows_per_round} {HUBS_WORD}"),
             ("roles", ", ".join(self.roles)),
             ("code", code),
+            ("sandbox", sandbox),
             ("digest", self.code_digest),
             ("data", ", ".join(self.data) or "none"),
             ("reader", self.reader),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
@@ -95,12 +96,48 @@ def _paths_overlap(first: str, second: str) -> bool:
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
-@dataclass(frozen=True)
-class Payer:
-    """The account of one run in the ledger: see `roleml.library.floors.spend`.
+class Account(ABC):
+    """The place that stores the charges of one run.
 
     Unlike a checkpoint, it never goes back. So a run that repeats a round pays for it twice.
     """
+
+    @abstractmethod
+    def state(self) -> dict[str, Any]:
+        """Return the state of the run's `Accountant`, which is empty before the first charge."""
+
+    @abstractmethod
+    def replace(self, before: dict[str, Any], state: dict[str, Any], epsilon: float) -> bool:
+        """Store a new state with its epsilon, and return when it is on the disk.
+
+        Return False, and store nothing, if the run would exceed its announced epsilon, or if the state is no
+        longer `before`. Raise ValueError if the run would exceed the site's budget.
+        """
+
+    def charge(self, delta: float, multiplier: float, probability: float | None, steps: int) -> bool:
+        """Charge `steps` uses of Gaussian noise, with this noise multiplier and sampling probability.
+
+        Return False, and charge nothing, if the run would exceed its announced epsilon. Raise ValueError if
+        it would exceed the site's budget.
+        """
+        from roleml.library.updates.accountant import Accountant
+
+        while True:
+            before = self.state()
+            accountant = Accountant(delta)
+            if before:
+                accountant.load_state_dict(before)
+            for _ in range(steps):
+                accountant.add(multiplier, ["row"], probability)
+            if self.replace(before, accountant.state_dict(), accountant.epsilon):
+                return True
+            if self.state() == before:  # or else another run of the same submission has just paid
+                return False
+
+
+@dataclass(frozen=True)
+class Payer(Account):
+    """The account of one run in the ledger: see `roleml.library.floors.spend`."""
 
     ledger: Ledger
     digest: str
@@ -112,25 +149,23 @@ class Payer:
     total: float
 
     def __call__(self, multiplier: float, probability: float | None, steps: int) -> bool:
-        """Charge `steps` uses of Gaussian noise, with this noise multiplier and sampling probability.
+        """Call `charge` with the run's delta."""
+        return self.charge(self.delta, multiplier, probability, steps)
 
-        Return False, and charge nothing, if the run would exceed its announced epsilon. Raise ValueError if
-        it would exceed the site's budget.
-        """
-        from roleml.library.updates.accountant import Accountant
+    def state(self) -> dict[str, Any]:
+        return self._stored().account
 
+    def replace(self, before: dict[str, Any], state: dict[str, Any], epsilon: float) -> bool:
         with self.ledger.locked():
-            account = Accountant(self.delta)
-            before = self.ledger.charges().get(self.digest)
-            if before:
-                account.load_state_dict(before.account)
-            for _ in range(steps):
-                account.add(multiplier, ["row"], probability)
-            epsilon = account.epsilon
-            if epsilon > self.limit * ROUNDING:
+            stored = self._stored()
+            if stored.account != before or not epsilon <= self.limit * ROUNDING:  # or it is NaN
                 return False
+            epsilon = max(epsilon, stored.epsilon)
             others = (self.ledger.spent(name, path, self.digest) for name, path in self.data.items())
             if max(others, default=0) + epsilon > self.total * ROUNDING:
                 raise ValueError(f"its rule 'epsilon' allows {self.total:g} for all runs, and that is spent")
-            self.ledger.store(self.digest, Charge(self.data, epsilon, account.state_dict()))
+            self.ledger.store(self.digest, Charge(self.data, epsilon, state))
         return True
+
+    def _stored(self) -> Charge:
+        return self.ledger.charges().get(self.digest, Charge(self.data))

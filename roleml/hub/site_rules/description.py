@@ -35,6 +35,7 @@ def describe_site(settings: DeviceSettings) -> SiteDescription:
         "approve": settings.approve,
         "ask_to_trust": settings.ask_to_trust,
         "signed_only": settings.signed_only,
+        "sandbox": settings.sandbox is not None,
     }
     in_force = {key: rule for key, rule in rules.items() if rule}
     return SiteDescription(list(settings.data), in_force, restricted, _budget_left(settings))

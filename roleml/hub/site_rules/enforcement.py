@@ -11,7 +11,7 @@ from typing import Any
 
 from roleml.hub.common.status_text import ALSO
 from roleml.hub.site_rules.advice import any_noise_advice, secure_sum_advice, site_noise_advice
-from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, round_budget_down
+from roleml.hub.site_rules.budget import LEDGER, ROUNDING, Ledger, Payer, round_budget_down
 from roleml.hub.site_rules.proposal import (
     DEFAULT_BATCH_SIZE,
     SOURCES,
@@ -370,6 +370,16 @@ def floors_of_sums(settings: DeviceSettings, run: Proposal) -> Floors:
     if required:
         return Floors(steps=steps, sites=required.sites, threshold=_required_threshold(required))
     return Floors()
+
+
+def payer_for(settings: DeviceSettings, run: Proposal, digest: str) -> Payer | None:
+    """Return a run's account in the site's ledger, or None unless the site adds noise with an epsilon."""
+    if not (run.noise and run.noise.is_own and run.noise.epsilon):
+        return None
+    total = settings.epsilon.total if settings.epsilon else math.inf
+    limit = run.noise.epsilon if settings.rules_in_force else math.inf
+    data = data_at(run.own, settings.data)
+    return Payer(Ledger(settings.own_folder), digest, data, limit, run.noise.delta, total)
 
 
 def describe_rules(settings: DeviceSettings) -> Iterator[str]:

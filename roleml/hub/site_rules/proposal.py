@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from roleml.hub.common.site_use import Use
+from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
@@ -109,6 +109,8 @@ class Proposal:
                 epsilon = self.noise.epsilon
         if settings.least_rows > 1:
             protection.append(f"min_count {settings.least_rows}")
+        if settings.sandbox is not None and self.signed:
+            protection.append(SANDBOX)
         readers = [str(each["reader"]) for each in readings_in(self.own) if each.get("reader")]
         return Use(
             roles=list(dict.fromkeys(map(class_of, self.own))),

@@ -12,6 +12,7 @@ from roleml.core.builders.value_types import (
     Choice,
     Either,
     Field,
+    Flag,
     Integer,
     ListOf,
     MappingOf,
@@ -94,6 +95,16 @@ class Budget:
     )
 
 
+@dataclass(frozen=True)
+class Sandbox:
+    """The options of the rule `sandbox`, which the hub can have too."""
+
+    read: Annotated[
+        list[str], Field(ListOf(Text("a path"), "paths"), "further files and folders that all runs may read")
+    ] = field(default_factory=list)
+
+
+SANDBOX_RULE = Either((Flag(), Record.of(Sandbox, "sandbox_rule", "the options of the sandbox")))
 _COLUMNS_OF_ONE_DATA_SET = Either((_NAMES, Record.of(Columns, "columns_rule", "the columns of a data set")))
 _COLUMNS = Either(
     (_NAMES, MappingOf(Text("a name of data"), _COLUMNS_OF_ONE_DATA_SET, "names of data to columns"))

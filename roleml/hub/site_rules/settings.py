@@ -29,7 +29,8 @@ from roleml.core.builders.value_types import (
 from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import with_host
 from roleml.hub.common.messages import HUB, from_mapping
-from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, Rules, read_rules
+from roleml.hub.common.site_use import SANDBOX_LIMIT
+from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, SANDBOX_RULE, Rules, Sandbox, read_rules
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
@@ -51,7 +52,7 @@ OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
 #: The keys that protect a site. A second value would cancel the first, so it makes the file invalid.
-_PROTECTING = (*(rule.name for rule in fields(Rules)), "works_for", "signed_only", "sites", "environment")
+_PROTECTING = (*(rule.name for rule in fields(Rules)), "works_for", "signed_only", "sites", "environment", "sandbox",)
 
 
 def _period_includes(hours: str, moment: datetime.datetime) -> bool:
@@ -140,6 +141,10 @@ class Settings:
         str | None,
         Field(Name("a proxy", Proxy.parse), "the HTTP proxy that leads to the broker, as http://host:port"),
     ] = field(default=None, kw_only=True, repr=False)
+    sandbox: Annotated[
+        Sandbox | None,
+        Field(SANDBOX_RULE, f"keep runs from other files and from the network, with bubblewrap. {SANDBOX_LIMIT}"),
+    ] = field(default=None, kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:
         """Return True if the key `hours` lets the machine work at this local time."""
@@ -265,7 +270,8 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
         document, problems = _load_document(file)
         values = _validate_and_convert(record, document, problems, file.parent, is_file=True)
     values |= _validate_and_convert(record, given, Problems(), Path())
-    for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
+    readable = values["sandbox"].read if values.get("sandbox") else []
+    for path in filter(None, [*values.get("data", {}).values(), values.get("script"), *readable]):
         if not Path(path).exists():
             raise CommandError(f"{path} does not exist")
     return cls(**values)
@@ -276,6 +282,12 @@ def read_device_keys(file: Path) -> dict[str, Any]:
     document, problems = _load_document(file)
     _validate_and_convert(DEVICE_FILE, document, problems, file.parent, is_file=True)
     return dict(document)
+
+
+def read_sandbox_rule(file: Path) -> Sandbox | None:
+    """Return the rule `sandbox` of a site's file. Raises as `read_settings`."""
+    document, problems = _load_document(file)
+    return _validate_and_convert(DEVICE_FILE, document, problems, file.parent, is_file=True).get("sandbox")
 
 
 def _load_document(file: Path) -> tuple[Any, Problems]:
@@ -313,6 +325,8 @@ def _validate_and_convert(
     record.check(document, (), problems)
     if is_file and isinstance(document, Mapping) and document.get("hours", True) in (None, []):
         problems.add(("hours",), "it has no period; name one, or remove the key to work at all times")
+    if is_file and isinstance(document, Mapping) and document.get("sandbox", True) is None:
+        problems.add(("sandbox",), "it has no value; write true or false")
     problems.raise_if_any()
     values = without_empty(document)
     values |= read_rules(values, problems)
@@ -330,6 +344,11 @@ def _validate_and_convert(
     problems.raise_if_any()
     if is_file:
         values = {key: [] for key in _ADMITTING if key in document} | values
+    sandbox = values.pop("sandbox", False)
+    if sandbox is True:
+        values["sandbox"] = Sandbox()
+    elif sandbox is not False:
+        values["sandbox"] = Sandbox(list(map(absolute, sandbox.get("read") or ())))
     if "data" in values:
         values["data"] = {name: absolute(path) for name, path in values["data"].items()}
     return values | {key: absolute(values[key]) for key in ("folder", "script") if key in values}

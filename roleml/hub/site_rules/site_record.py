@@ -26,11 +26,11 @@ from roleml.hub.common.messages import Assignment
 from roleml.hub.common.record import Line, Record
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
+from roleml.hub.common.untrusted_files import read_beginning, replace_entry
 from roleml.hub.site_rules.budget import LEDGER, Ledger
 from roleml.hub.site_rules.run_files import has_run_files, results_folder, submitted_folder
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
-from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
 
@@ -48,6 +48,8 @@ _STATES = {"asked": "waiting", "began": "running"}
 #: The text about a transfer changes within this time, unless the site was killed.
 _TRANSFER_VALID_S = 90.0
 _LOCKOUT = "lockout.txt"
+_SANDBOX_FAULT = "sandbox-fault.txt"
+_MOST_TRANSFER_BYTES = 4096
 _RUN_ID = re.compile("[0-9]+[.](?P<count>[0-9]+)")
 
 
@@ -141,14 +143,15 @@ class SiteRecord(Record):
             ]
 
     def faults(self) -> list[str]:
-        """Return the faults of the record, of the ledger with the spent epsilons, and of the site's login."""
+        """Return the faults of the record, of the ledger with the spent epsilons, and of the login or sandbox."""
         faults = list(super().faults())
         try:
             Ledger(self.folder).charges()
         except ValueError as error:
             faults.append(f"the site's spent epsilon is not known, since {error}")
-        with suppress(OSError):
-            faults.append((self.folder / _LOCKOUT).read_text(encoding="utf-8", errors="replace"))
+        for name in (_LOCKOUT, _SANDBOX_FAULT):
+            with suppress(OSError):
+                faults.append((self.folder / name).read_text(encoding="utf-8", errors="replace"))
         return faults
 
     def lost_files(self) -> list[str]:
@@ -167,6 +170,10 @@ class SiteRecord(Record):
         """Tell the owner's commands why the broker refuses the site's login. An empty text ends that."""
         _write_or_remove(self.folder / _LOCKOUT, text)
 
+    def show_sandbox_fault(self, text: str) -> None:
+        """Tell the owner's commands why the site's sandbox cannot start. An empty text ends that."""
+        _write_or_remove(self.folder / _SANDBOX_FAULT, text)
+
     def files_of(self, run: SiteRun) -> Path:
         """Return the folder with a copy of the run's configuration, and of its signed code."""
         return submitted_folder(self.folder, run.id)
@@ -180,7 +187,7 @@ class SiteRecord(Record):
         file = self._transfer_file(run.id)
         with suppress(OSError):
             if run.is_open and time.time() - file.stat().st_mtime < _TRANSFER_VALID_S:
-                return file.read_text(encoding="utf-8", errors="replace")
+                return read_beginning(file, _MOST_TRANSFER_BYTES)
         return ""
 
     def _transfer_file(self, run_id: str) -> Path:
@@ -215,8 +222,8 @@ class SiteRecord(Record):
         """Raise CommandError if a run has code that the owner has yet to trust."""
         if run.use is not None and run.needs_trust:
             raise CommandError(
-                f"run {run.id} has code that you have not trusted, and that would get all rights of this "
-                f"site. Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
+                f"run {run.id} has code that you have not trusted, and that would get {run.use.rights}. "
+                f"Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
                 f"{run.use.code_digest}"
             )
 
@@ -336,6 +343,7 @@ class SiteRecord(Record):
             run.state != "waiting"
             or run.use is None
             or run.use.code_digest != use.code_digest
+            or run.use.is_sandboxed != use.is_sandboxed
             or has_finished
         ):
             run_id = self._add_event_with_files("asked", run, submission, use)
@@ -475,7 +483,7 @@ def _write_or_remove(file: Path, text: str) -> None:
     with suppress(OSError):
         if text:
             file.parent.mkdir(parents=True, exist_ok=True)
-            replace_text(file, text, durable=False)
+            replace_entry(file, text)
         else:
             file.unlink(missing_ok=True)
 

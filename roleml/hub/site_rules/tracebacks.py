@@ -9,6 +9,8 @@ import threading
 from collections.abc import Mapping
 from pathlib import Path
 
+from roleml.hub.common.untrusted_files import read_beginning
+
 #: the file for tracebacks, in the site's folder of a run
 ERROR_LOG = "errors.log"
 MOST_PLACES = 6
@@ -43,8 +45,7 @@ class ErrorLog:
 def first_error_in(log: Path) -> str:
     """Return the uncensored message and notes of the first exception in an `ErrorLog`, in one line."""
     try:
-        with log.open(encoding="utf-8", errors="replace") as file:
-            beginning = file.read(1 << 16)
+        beginning = read_beginning(log, 1 << 16)
     except OSError:
         return ""
     after_frames = re.search(r"^  .*\n((?:\S.*\n){1,3})", beginning, re.MULTILINE)

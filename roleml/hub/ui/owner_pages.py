@@ -7,6 +7,7 @@ from importlib.util import decode_source
 from pathlib import Path
 
 from roleml.hub.site_rules.keyring import KeyChange, KeysInUse, keys_in_use, pending_key_change
+from roleml.hub.common.site_use import SANDBOX_LIMIT
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.ui.layout import (
     ALL_RUNS,
@@ -82,7 +83,10 @@ def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
 def code_page(record: SiteRecord, run: SiteRun) -> str:
     """Return the HTML of a run's code and configuration, and a button if they need the owner's trust."""
     page = f"{_BACK}<h1>The code of run {run.id}</h1>"
-    if run.use is not None and run.use.signed:
+    is_sandboxed = run.use is not None and run.use.is_sandboxed
+    if is_sandboxed:
+        page += f'<p class="bad">Trusted code runs in a sandbox. {escape(SANDBOX_LIMIT)}.</p>'
+    elif run.use is not None and run.use.signed:
         page += (
             '<p class="bad">Trusted code gets all rights of this site. It can read, change and send any '
             "file that the site can, and it can ignore your rules.</p>"
@@ -93,10 +97,11 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
         name = printable(file.relative_to(folder).as_posix())
         page += f"<h3>{escape(name)}</h3>{code_block(_numbered_source(file))}"
     if run.use is not None and run.needs_trust and run.state == "waiting":
+        scope = "in the sandbox" if is_sandboxed else "with all rights"
         page += (
             note("Your trust covers only this submission. The run then still waits for your approval.")
             + f'<form class="row" method="post" action="trust?digest={escape(run.use.code_digest)}">{_BACK}'
-            '<button class="button stop">Trust this code with all rights</button></form>'
+            f'<button class="button stop">Trust this code {scope}</button></form>'
         )
     return page
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -54,9 +55,11 @@ def run_details(record: SiteRecord, run: SiteRun) -> list[tuple[str, str]]:
     if run.began and record.error_log_of(run).exists():
         lines.append(("first error", first_error_in(record.error_log_of(run))))
         lines.append(("tracebacks", str(record.error_log_of(run))))
-    if run.began and scores_file(record.folder, run.id).exists():
-        lines.append(("own scores", str(scores_file(record.folder, run.id))))
-    if run.began and personal_model_folder(record.folder, run.id).exists():
+    # a sandbox keeps both places empty until the run writes them
+    with suppress(OSError):
+        if run.began and scores_file(record.folder, run.id).stat().st_size:
+            lines.append(("own scores", str(scores_file(record.folder, run.id))))
+    if run.began and any(personal_model_folder(record.folder, run.id).glob("*")):
         lines.append(("own model", str(personal_model_folder(record.folder, run.id))))
     if run.delivered and run.use is not None:
         lines.append(("stored in", str(delivered_folder(record.folder, run.owner, run.use.delivers))))

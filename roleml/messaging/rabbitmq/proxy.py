@@ -83,11 +83,11 @@ class Proxy:
         return Proxy(parts.hostname, port, unquote(f"{parts.username}:{parts.password or ''}"))
 
     def __str__(self) -> str:
-        return _host_and_port(self.host, self.port)
+        return host_and_port(self.host, self.port)
 
     def connect_request(self, host: str, port: int) -> bytes:
         """Return the HTTP request for a tunnel to a host."""
-        target = _host_and_port(host.encode("idna").decode(), port)
+        target = host_and_port(host.encode("idna").decode(), port)
         lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
         if self.login:
             lines.append(f"Proxy-Authorization: Basic {base64.b64encode(self.login.encode()).decode()}")
@@ -126,6 +126,15 @@ class Proxy:
             connection.close()
             raise
         return connection
+
+
+class _SandboxRelay(Proxy):
+    def __str__(self) -> str:
+        return "of the run's sandbox"
+
+
+#: The proxy that a site provides within the network of a run's sandbox: see `BrokerURL.for_sandbox`.
+SANDBOX_RELAY: Proxy = _SandboxRelay("127.0.0.1", 3128)
 
 
 def through_proxy(loop: Any, proxy: Proxy | None) -> Any:
@@ -193,5 +202,6 @@ class _Handshake(AbstractIOReference):
         self._report_outcome(failure)
 
 
-def _host_and_port(host: str, port: int) -> str:
+def host_and_port(host: str, port: int) -> str:
+    """Return an address as a URL has it."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlencode, urlsplit
 
 import pika
 import pika.credentials
@@ -17,7 +17,7 @@ import pika.credentials
 import roleml
 from roleml.messaging.observers import owner_of
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.proxy import Proxy
+from roleml.messaging.rabbitmq.proxy import SANDBOX_RELAY, Proxy, host_and_port
 from roleml.shared.build import build_id
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.text_files import read_text
@@ -32,6 +32,8 @@ ESCAPES = (
     "and '{' as %7B"
 )
 _MISPLACED = f"the broker URL has a '/' or '?' before its host; {ESCAPES}"
+#: The value of the option `proxy` that stands for `SANDBOX_RELAY`. It is on this machine, and needs no TLS.
+_SANDBOX = "sandbox"
 _IDENTITY = ("required", "claimed")
 _TLS_FILES = ("cafile", "certfile", "keyfile")
 _DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671}
@@ -116,7 +118,7 @@ class BrokerURL:
             ambiguous="@" in parts.path,
         )
         _ = parsed.password  # raises for a file that cannot be used
-        if parsed.proxy is not None and parsed.scheme != "amqps":
+        if parsed.proxy not in (None, SANDBOX_RELAY) and parsed.scheme != "amqps":
             raise ValueError(
                 "without TLS, the 'proxy' could read the password and all messages; use amqps://"
             )
@@ -160,7 +162,30 @@ class BrokerURL:
         """The HTTP proxy for all connections, or None if they are direct."""
         if "proxy" not in self.options:
             return None
+        if self.options["proxy"] == _SANDBOX:
+            return SANDBOX_RELAY
         return Proxy.parse(self.options["proxy"])
+
+    @property
+    def tls_files(self) -> list[str]:
+        """The paths of the certificates and the key that the URL names."""
+        return [self.options[name] for name in _TLS_FILES if name in self.options]
+
+    @property
+    def login_files(self) -> list[str]:
+        """The paths of the files with which this user logs in."""
+        return [self.options[name] for name in ("password_file", "certfile", "keyfile") if name in self.options]
+
+    def for_sandbox(self) -> str:
+        """Return this URL for a process that reaches the broker through `SANDBOX_RELAY`.
+
+        It has only this user's password, which a `password_file` has among others, and no proxy's login.
+        """
+        options = {name: value for name, value in self.options.items() if name != "password_file"}
+        login = f"{quote(self.user, safe='')}:{quote(self.password, safe='')}"
+        hosts = ",".join(host_and_port(host, port) for host, port in self.hosts)
+        query = urlencode({**options, "proxy": _SANDBOX}, quote_via=quote)
+        return f"{self.scheme}://{login}@{hosts}/{quote(self.vhost, safe='')}?{query}"
 
     @property
     def password(self) -> str:
