@@ -73,18 +73,22 @@ class Delivery:
             OSError, ValueError: the run has no complete model, or it cannot be copied.
         """
         weights = next((name for name in WEIGHT_FILES if (results / name).is_file()), None)
-        if weights is None or not (results / PREDICTOR).is_file():
+        description = None
+        if (results / PREDICTOR).is_file():
+            with open_regular_file(results, PREDICTOR) as file:
+                description = json.load(file)
+        if weights is None or not isinstance(description, dict):
             raise ValueError("the run has stored no model that can predict")
-        with open_regular_file(results, PREDICTOR) as file:
-            description = json.load(file)
-        if not isinstance(description, dict):
-            raise ValueError(f"the run's {PREDICTOR} does not describe a model")
         if description.get("partial"):
             raise ValueError("the run's model lacks the layers that stay at each site")
         folder.mkdir(parents=True, exist_ok=True)
         with replacing(folder / SUBMISSION) as draft:
             draft.write_bytes(Submission.unpack(packed).without_weights().pack())
-        with open_regular_file(results, weights) as file, replacing(folder / weights) as draft, draft.open("wb") as copy:
+        with (
+            open_regular_file(results, weights) as file,
+            replacing(folder / weights) as draft,
+            draft.open("wb") as copy,
+        ):
             shutil.copyfileobj(file, copy)
         replace_text(folder / PREDICTOR, json.dumps(description_for_sites(description), indent=1) + "\n")
         files = {name: OfferedFile.of(folder / name) for name in (SUBMISSION, PREDICTOR, weights)}

@@ -46,7 +46,9 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
             ).start()
 
     try:
-        return stand_by(HUB, url, lambda: current().of_own_machine(), ready_file, add_hub, current.fault, file)
+        return stand_by(
+            HUB, url, lambda: current().of_own_machine(), ready_file, add_hub, current.fault, file
+        )
     finally:
         stopped.set()
 

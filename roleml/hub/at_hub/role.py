@@ -49,6 +49,7 @@ from roleml.hub.common.notices import LEAVING, listen_for_notices, send_notice
 from roleml.hub.common.record import UNVERIFIED, Line, Record, gap_warnings
 from roleml.hub.common.shortage import smaller_run_advice
 from roleml.hub.common.submission import RESERVED, Packed, Submission
+from roleml.hub.common.untrusted_files import open_regular_file
 from roleml.hub.site_rules.policy import refusal_reason
 from roleml.hub.site_rules.settings import HubSettings
 from roleml.library.conductor.fleet import FleetOptions
@@ -600,9 +601,10 @@ class Hub(Role, Runnable):
     def read_file(self, caller: RoleInstanceID, number: int, name: str, offset: int) -> bytes | None:
         """Return up to `CHUNK_BYTES` of a file of a run, or None if it no longer exists."""
         folder = self._run_folder(caller, number)
-        self.require((folder / name).resolve().is_relative_to(folder), "that is not a file of the run")
+        path = (folder / name).resolve()
+        self.require(path.is_relative_to(folder), "that is not a file of the run")
         try:
-            with (folder / name).open("rb") as file:
+            with open_regular_file(folder, path.relative_to(folder)) as file:
                 self._record_fetch(caller, number)
                 file.seek(offset)
                 return file.read(CHUNK_BYTES)

@@ -21,14 +21,13 @@ from roleml.hosting.launch import chosen_broker
 from roleml.hosting.ready_file import prepare_ready_file, present_while
 from roleml.hub.at_site.device import Device
 from roleml.hub.at_site.trial import WaitingRuns
-from roleml.hub.common.site_use import SANDBOX_LIMIT
-from roleml.hub.execution.sandbox.readiness import CANNOT_START
-from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.hub.common.login import login
 from roleml.hub.common.messages import HUB, HUB_ROLE
 from roleml.hub.common.signatures import require_cryptography
+from roleml.hub.common.site_use import SANDBOX_LIMIT
 from roleml.hub.common.submission import RESERVED
 from roleml.hub.execution.job import NO_LOGIN
+from roleml.hub.execution.sandbox.readiness import CANNOT_START
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.enforcement import describe_rules
 from roleml.hub.site_rules.keyring import Keyring
@@ -36,6 +35,7 @@ from roleml.hub.site_rules.settings import DeviceSettings, Settings, read_settin
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import may_pass, queues_refused
+from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import Presence
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.system_errors import require_writable

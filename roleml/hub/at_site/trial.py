@@ -11,14 +11,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.submission import Packed
-from roleml.hub.execution.job import JOB, SUBMISSION, Job, process_environment
-from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.hub.execution.job import JOB, NO_BROKER_URL, SUBMISSION, Job, process_environment
+from roleml.hub.execution.sandbox.bubblewrap import START_FOLDER
+from roleml.hub.execution.sandbox.readiness import CANNOT_START, sandbox_obstacle
+from roleml.hub.execution.sandbox.run_sandbox import RunSandbox
+from roleml.hub.site_rules.settings import DeviceSettings, read_sandbox_rule
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.site_rules.trust import with_trusted_digest
 from roleml.shared.usage import CommandError
@@ -33,14 +38,22 @@ TIMEOUT_S = 1800.0
 class WaitingRuns:
     """The files that a trial needs. The site writes them, since only it knows all its settings."""
 
-    def __init__(self, device_folder: Path) -> None:
+    def __init__(self, device_folder: Path, settings_file: str = "", login_files: Sequence[str] = ()) -> None:
+        self._settings_file = settings_file
+        self._login_files = list(login_files)
         self._folder = device_folder / WAITING
         self._written: dict[str, Job] | None = None
 
     def update(self, settings: DeviceSettings, runs: Mapping[str, tuple[Assignment, Packed]]) -> None:
         """Store these runs, each with its packed submission by its digest, and delete all others."""
         jobs = {
-            digest: Job(Assignment(run.number, run.owner, "trial"), settings.without_login(), "")
+            digest: Job(
+                Assignment(run.number, run.owner, "trial"),
+                settings.without_login(),
+                "",
+                settings_file=self._settings_file,
+                login_files=self._login_files,
+            )
             for digest, (run, _) in runs.items()
         }
         if jobs == self._written:
@@ -60,7 +73,9 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     """Try a waiting run on one batch. Return True if that has worked, and the uncensored output.
 
     Raises:
-        CommandError: the run does not wait, its code is not trusted, or the site is not running.
+        CommandError: the run does not wait, its code is not trusted, the site is not running, or its sandbox
+            cannot start.
+        ConfigError: the site's file is invalid, so it may demand a sandbox.
     """
     run = record.find(id)
     if run.state != "waiting":
@@ -72,29 +87,63 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
         raise CommandError(f"the site has not stored run {id} for a trial; start it with 'roleml join'")
     job = Job.read(stored)
     settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)
-    environment = process_environment(settings, device_folder, "embedded://trial")
-    environment.pop("ROLEML_BROKER_PASSWORD", None)
+    if job.settings_file:  # the site may have been off since the owner has written the rule
+        settings = replace(settings, sandbox=read_sandbox_rule(Path(job.settings_file)))
+    obstacle = sandbox_obstacle() if settings.sandbox else ""
+    if obstacle:
+        raise CommandError(f"the site does not try run {id}, since {CANNOT_START}: {obstacle}")
     (device_folder / "trials").mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=device_folder / "trials") as name:
         folder = Path(name)
         (folder / "results").mkdir()
         shutil.copy(stored / SUBMISSION, folder)
         assignment = replace(job.assignment, number=run.number, owner=run.owner)
-        Job(assignment, replace(settings, max_seconds=None), str(folder / "results")).write(folder)
-        try:
-            process = subprocess.run(
-                [sys.executable, "-u", "-m", "roleml.hub.at_site.trial_process", name],
-                cwd=folder,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                timeout=TIMEOUT_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired:
-            return False, f"the trial has not ended within {TIMEOUT_S / 60:g} minutes"
-    output = process.stdout.decode(errors="replace").rstrip()
+        trial = Job(assignment, replace(settings, max_seconds=None), str(folder / "results"))
+        trial.write(folder)
+        words = [sys.executable, "-u", "-m", "roleml.hub.at_site.trial_process", name]
+        if settings.sandbox is None:
+            environment = process_environment(settings, device_folder, NO_BROKER_URL)
+            environment.pop("ROLEML_BROKER_PASSWORD", None)
+            has_worked, output = _run_to_end(words, cwd=folder, env=environment)
+        else:
+            has_worked, output = _run_in_sandbox(words, RunSandbox(trial, folder, job.login_files), folder)
     # The trial's copy of the code is gone, so tracebacks name the copy in the record.
-    output = output.replace(str(folder / "code"), str(record.files_of(run) / "code"))
+    return has_worked, output.replace(str(folder / "code"), str(record.files_of(run) / "code"))
+
+
+def _run_in_sandbox(words: list[str], sandbox: RunSandbox, folder: Path) -> tuple[bool, str]:
+    """Do as `_run_to_end`, in a sandbox. After a failure, the output ends with advice on hidden paths."""
+    with ExitStack() as resources:
+        resources.callback(sandbox.close)
+        try:
+            command = sandbox.prepare(words, (folder / SUBMISSION).read_bytes(), None, resources)
+        except ValueError as error:
+            return False, f"the site refuses the run: {error}"
+        has_worked, output = _run_to_end(
+            command.words,
+            cwd=START_FOLDER,
+            env=sandbox.environment,
+            pass_fds=command.descriptors,
+            start_new_session=True,
+        )
+    if not has_worked:
+        output = "\n".join([output, *sandbox.advice(output)])
+    return has_worked, output
+
+
+def _run_to_end(words: list[str], **options: Any) -> tuple[bool, str]:
+    """Run the process of a trial, with options of `subprocess.run`. Return its success and its output."""
+    try:
+        process = subprocess.run(
+            words,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=TIMEOUT_S,
+            check=False,
+            **options,
+        )
+    except subprocess.TimeoutExpired:
+        return False, f"the trial has not ended within {TIMEOUT_S / 60:g} minutes"
+    output = process.stdout.decode(errors="replace").rstrip()
     return process.returncode == 0, output or f"its process has ended with the code {process.returncode}"

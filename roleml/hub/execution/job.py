@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import signal
-from dataclasses import asdict, dataclass
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from roleml.hub.common.formats import checked_content
@@ -24,6 +25,8 @@ BEGAN = "began"
 STOPPED = "stopped"
 #: The variable with the broker's URL, which may have a password.
 BROKER = "ROLEML_RUN_BROKER"
+#: Its value in an owner's trial, which sends nothing.
+NO_BROKER_URL = "embedded://trial"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
 END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # a user on Windows imports this module too
 #: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
@@ -41,6 +44,9 @@ class Job:
     results: str
     #: the machine's secret for checksums of its data: see `site_checksum`
     secret: str = ""
+    #: only for a trial: the site's file, and all files with its login, which a sandbox hides
+    settings_file: str = ""
+    login_files: list[str] = field(default_factory=list)
 
     @property
     def run_id(self) -> str:
@@ -58,9 +64,11 @@ class Job:
         (folder / JOB).write_text(json.dumps(asdict(self)), encoding="utf-8")
 
 
-def process_environment(settings: DeviceSettings, machine_folder: Path, broker: str) -> dict[str, str]:
+def process_environment(
+    settings: DeviceSettings, machine_folder: Path, broker: str, inherited: Mapping[str, str] = os.environ
+) -> dict[str, str]:
     """Return the environment variables for the process of a run, which connects to the URL `broker`."""
-    environment = {"ROLEML_SHARE": "none", **os.environ, **settings.environment, BROKER: broker}
+    environment = {"ROLEML_SHARE": "none", **inherited, **settings.environment, BROKER: broker}
     environment.pop("ROLEML_BROKER", None)
     environment.setdefault("USE_HUB_KERNELS", "0")  # else transformers downloads compiled code
     environment[SUBMITTED] = "1"

@@ -30,7 +30,15 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.login import with_host
 from roleml.hub.common.messages import HUB, from_mapping
 from roleml.hub.common.site_use import SANDBOX_LIMIT
-from roleml.hub.site_rules.rules import ANY, IDENTIFIERS, MIN_COUNT_WITH_KEYS, SANDBOX_RULE, Rules, Sandbox, read_rules
+from roleml.hub.site_rules.rules import (
+    ANY,
+    IDENTIFIERS,
+    MIN_COUNT_WITH_KEYS,
+    SANDBOX_RULE,
+    Rules,
+    Sandbox,
+    read_rules,
+)
 from roleml.library.secure import KEYS
 from roleml.messaging.rabbitmq.proxy import Proxy
 from roleml.runs.settings import settings as values_in
@@ -52,7 +60,14 @@ OWN_KEYS = "keys"
 #: The lists of who is admitted. Only a missing key admits everybody; an empty one admits nobody.
 _ADMITTING = ("works_for", "users", "devices")
 #: The keys that protect a site. A second value would cancel the first, so it makes the file invalid.
-_PROTECTING = (*(rule.name for rule in fields(Rules)), "works_for", "signed_only", "sites", "environment", "sandbox",)
+_PROTECTING = (
+    *(rule.name for rule in fields(Rules)),
+    "works_for",
+    "signed_only",
+    "sites",
+    "environment",
+    "sandbox",
+)
 
 
 def _period_includes(hours: str, moment: datetime.datetime) -> bool:
@@ -143,7 +158,9 @@ class Settings:
     ] = field(default=None, kw_only=True, repr=False)
     sandbox: Annotated[
         Sandbox | None,
-        Field(SANDBOX_RULE, f"keep runs from other files and from the network, with bubblewrap. {SANDBOX_LIMIT}"),
+        Field(
+            SANDBOX_RULE, f"keep runs from other files and from the network, with bubblewrap. {SANDBOX_LIMIT}"
+        ),
     ] = field(default=None, kw_only=True)
 
     def is_free(self, moment: datetime.datetime) -> bool:

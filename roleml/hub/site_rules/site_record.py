@@ -143,7 +143,7 @@ class SiteRecord(Record):
             ]
 
     def faults(self) -> list[str]:
-        """Return the faults of the record, of the ledger with the spent epsilons, and of the login or sandbox."""
+        """Return the faults of the record, the ledger of the budget, the site's login and its sandbox."""
         faults = list(super().faults())
         try:
             Ledger(self.folder).charges()

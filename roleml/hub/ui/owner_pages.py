@@ -6,8 +6,8 @@ from html import escape
 from importlib.util import decode_source
 from pathlib import Path
 
-from roleml.hub.site_rules.keyring import KeyChange, KeysInUse, keys_in_use, pending_key_change
 from roleml.hub.common.site_use import SANDBOX_LIMIT
+from roleml.hub.site_rules.keyring import KeyChange, KeysInUse, keys_in_use, pending_key_change
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.ui.layout import (
     ALL_RUNS,

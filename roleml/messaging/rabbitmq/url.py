@@ -174,7 +174,9 @@ class BrokerURL:
     @property
     def login_files(self) -> list[str]:
         """The paths of the files with which this user logs in."""
-        return [self.options[name] for name in ("password_file", "certfile", "keyfile") if name in self.options]
+        return [
+            self.options[name] for name in ("password_file", "certfile", "keyfile") if name in self.options
+        ]
 
     def for_sandbox(self) -> str:
         """Return this URL for a process that reaches the broker through `SANDBOX_RELAY`.

@@ -11,7 +11,9 @@ from pathlib import Path
 from roleml.hub.execution.sandbox.file_view import real_path
 
 MOST_PATHS = 3
-INSTALL = "Install bubblewrap, as in 'sudo apt install bubblewrap' or 'conda install -c conda-forge bubblewrap'"
+INSTALL = (
+    "Install bubblewrap, as in 'sudo apt install bubblewrap' or 'conda install -c conda-forge bubblewrap'"
+)
 _QUOTED_OR_ABSOLUTE = re.compile(r"""'([^'\n]{1,1000})'|"([^"\n]{1,1000})"|(?<![\w.])(/[^\s'",;:()]*[\w/])""")
 #: the errors that a sandbox may have caused
 _SYMPTOM = re.compile(
@@ -25,7 +27,7 @@ _GENERAL = (
 
 
 def advice_on_start(program: str, root: Path = Path("/")) -> list[str]:
-    """Return a sentence for each setting of the system below `root` that may keep bubblewrap from starting."""
+    """Return a sentence for each setting of the system below `root` that may stop bubblewrap."""
 
     def text_of(name: str) -> str:
         try:
@@ -36,9 +38,9 @@ def advice_on_start(program: str, root: Path = Path("/")) -> list[str]:
     advice = []
     if text_of("proc/sys/kernel/apparmor_restrict_unprivileged_userns") == "1":
         advice.append(
-            f"AppArmor restricts user namespaces, as on Ubuntu. Ask the administrator to put 'abi <abi/4.0>, "
-            f"profile bwrap {real_path(program)} flags=(unconfined) {{ userns, }}' into /etc/apparmor.d/bwrap, "
-            "and to reload AppArmor"
+            "AppArmor restricts user namespaces, as on Ubuntu. Ask the administrator to put 'abi <abi/4.0>, "
+            f"profile bwrap {real_path(program)} flags=(unconfined) {{ userns, }}' into "
+            "/etc/apparmor.d/bwrap, and to reload AppArmor"
         )
     for name, value in {"user.max_user_namespaces": 10000, "kernel.unprivileged_userns_clone": 1}.items():
         if text_of(f"proc/sys/{name.replace('.', '/')}") == "0":

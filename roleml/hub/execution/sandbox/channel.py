@@ -74,7 +74,9 @@ class SupervisorEnd:
             except OSError:
                 os.close(descriptor)
                 raise
-            threading.Thread(target=self._relay.serve, args=[listener], name="roleml-relay", daemon=True).start()
+            threading.Thread(
+                target=self._relay.serve, args=[listener], name="roleml-relay", daemon=True
+            ).start()
 
     def _answer(self, request: bytes) -> dict[str, Any]:
         """Answer `null` with the state of the run's account, and a `_Replacement` after it is on the disk."""

@@ -16,7 +16,15 @@ from roleml.hub.common.login import INVITATION
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import Packed, Submission
 from roleml.hub.common.untrusted_files import read_beginning, reclaim, replace_entry
-from roleml.hub.execution.job import BROKER, DECLARED, JOB, SUBMISSION, Job, process_environment
+from roleml.hub.execution.job import (
+    BROKER,
+    DECLARED,
+    JOB,
+    NO_BROKER_URL,
+    SUBMISSION,
+    Job,
+    process_environment,
+)
 from roleml.hub.execution.journal import used_data_sets
 from roleml.hub.execution.sandbox.advice import advice_on_error
 from roleml.hub.execution.sandbox.bubblewrap import Command, confined
@@ -78,7 +86,7 @@ class RunSandbox:
         if self._settings.rules_in_force:  # the process checks them too, but it cannot read the ledger
             check_rules(self._settings, run, submission.digest)
         self.environment = process_environment(
-            self._settings, self._machine_folder, "embedded://trial", inherited_variables()
+            self._settings, self._machine_folder, NO_BROKER_URL, inherited_variables()
         )
         self._add_inputs(submission)
         self._add_own_folders()
@@ -217,7 +225,9 @@ def _keep_valid_declarations(file: Path, machine: str) -> None:
     elif file.exists():
         form = re.compile(rf"{re.escape(machine)}\.@[0-9a-f]{{8}} \S+ .*")
         lines = read_beginning(file, MOST_DECLARED_BYTES).split("\n")[:-1]
-        lines = [line for line in lines if line.isprintable() and len(line.encode()) <= LONGEST_DECLARATION_BYTES]
+        lines = [
+            line for line in lines if line.isprintable() and len(line.encode()) <= LONGEST_DECLARATION_BYTES
+        ]
         replace_entry(file, "".join(f"{line}\n" for line in dict.fromkeys(lines) if form.fullmatch(line)))
 
 
