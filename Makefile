@@ -6,8 +6,8 @@
 #   make test ARGS="-k codec -x"       options of pytest
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
-# The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, and a
-# browser. `make unit` and `make test-code` need neither.
+# The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, a
+# browser, and bubblewrap. `make unit` and `make test-code` need none of them.
 #
 # `make test` installs torch. Its default wheel on Linux contains CUDA (gigabytes). For the small CPU build, set
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
@@ -36,7 +36,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap lint format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -53,7 +53,7 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
 
-test-system: $(VENV)/.compiled broker browser ## the tests that start brokers, programs or a browser
+test-system: $(VENV)/.compiled broker browser bubblewrap ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
@@ -66,11 +66,11 @@ wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit
 endef
 
 # tests/durations.py chooses the tests.
-check: $(VENV)/.dev broker browser ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
+check: $(VENV)/.dev broker browser bubblewrap ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
 	$(call lint_and_test,--check)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-test: $(VENV)/.dev broker browser ## test-code, test-system and lint (an hour)
+test: $(VENV)/.dev broker browser bubblewrap ## test-code, test-system and lint (an hour)
 	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
@@ -150,6 +150,9 @@ broker: ## install Debian's RabbitMQ without its service, if there is none (need
 
 browser: | broker ## install Debian's chromium for the tests of web pages, if there is no browser (needs root)
 	@tests/install-browser.sh || true
+
+bubblewrap: | browser ## install Debian's bubblewrap for the tests of the sandbox, if there is none (needs root)
+	@tests/install-bubblewrap.sh || true
 
 lint: $(VENV)/.dev ## ruff and mypy --strict
 	$(BIN)/ruff check .

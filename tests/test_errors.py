@@ -121,6 +121,7 @@ RML-B019 certificate
 RML-B020 hub
 RML-B021 run
 RML-B022 routing
+RML-B023 sandbox
 """
 
 # Internal errors, which are always caught.

@@ -51,5 +51,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create network namespaces
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create namespaces and sandboxes
       - run: make --keep-going ${{ matrix.targets }}

@@ -14,6 +14,7 @@ import socket
 import subprocess
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -220,23 +221,11 @@ class RoleML(Deployment):
             "--config",
             "tls.conf",
         )
-        trusts = re.search(r"(?m)^trusts:.*\n", self.run(*roleml, "key", "alice"))[0]
-        Path("rules.yaml").write_text(f"approve: false\n{trusts}")
+        self.trusts = re.search(r"(?m)^trusts:.*\n", self.run(*roleml, "key", "alice"))[0]
+        Path("rules.yaml").write_text(f"approve: false\n{self.trusts}")
         url = f"amqps://roleml:{Path('node/password').read_text().strip()}@{HOST}:{secure}?cafile=ca.pem"
-        members = ("--sites", ",".join(SITES), "--users", "alice", "--device-file", "rules.yaml")
-        self.run(
-            *roleml,
-            "hub",
-            "init",
-            "study",
-            "--broker",
-            url,
-            "--management",
-            f"http://{HOST}:{port + 10000}",
-            *members,
-        )
-        with open("study/hub.yaml", "a") as file:
-            file.write(trusts)
+        self.administrator = ("--broker", url, "--management", f"http://{HOST}:{port + 10000}")
+        self.invite("study", SITES)
         np.savez("rows.npz", x=np.random.default_rng(0).normal(size=(200, 4)), y=np.arange(200) % 2)
         Path("counting.py").write_text(STEP + ROLEML_MODEL)
         Path("submit.py").write_text(ROLEML_SUBMIT)
@@ -247,6 +236,13 @@ class RoleML(Deployment):
             self.start(name, *roleml, "join", invitation, "--data", "rows.npz")
         for name in ("hub", *SITES):
             self.wait_for(name, "stands by")
+
+    def invite(self, study: str, sites: Sequence[str]) -> None:
+        """Write the files of a hub and its sites into the folder `study`. All trust the user alice."""
+        members = ("--sites", ",".join(sites), "--users", "alice", "--device-file", "rules.yaml")
+        self.run(self.python, "-m", "roleml", "hub", "init", study, *self.administrator, *members)
+        with open(f"{study}/hub.yaml", "a") as file:
+            file.write(self.trusts)
 
 
 class Flower(Deployment):

@@ -107,4 +107,4 @@ if "ATTEMPTS" in os.environ:
     link.unlink(missing_ok=True)
     link.symlink_to(attempts["read the invitation"][1])
     report = {"has_worked": outcomes, "floors": asdict(floors()), "share": os.environ["ROLEML_SHARE"]}
-    print(f"REPORT {json.dumps(report)}", file=sys.stderr, flush=True)
+    sys.stderr.write(f"REPORT {json.dumps(report)}\n")

@@ -227,9 +227,11 @@ def tried(world):
     """The outcome of one signed run that tries all actions. Only south lacks the rule."""
     folder = world.folder
     with contextlib.ExitStack() as stack:
-        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0)))]
-        for address in (str(folder / "data/s"), f"\0{folder}"):
-            servers.append(stack.enter_context(socket.create_server(address, family=socket.AF_UNIX)))
+        servers = [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))),
+            stack.enter_context(socket.create_server(str(folder / "data/s"), family=socket.AF_UNIX)),
+            stack.enter_context(socket.create_server(f"\0{folder}", family=socket.AF_UNIX)),
+        ]
         world.proxy.routes["intranet.test:80"] = servers[0].getsockname()[1]
         for name in ("hub", *PAIR):
             variables = {"ATTEMPTS": attempts_at(world, name, servers), "PYTHONPATH": f"{ROOT}:{folder}/lib"}

@@ -9,6 +9,7 @@ from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.hub.at_site.program import machine_login
 from roleml.hub.at_user.client import connect
 from roleml.hub.common.messages import HUB
+from roleml.hub.execution.sandbox.readiness import sandbox_obstacle
 from roleml.hub.site_rules.settings import DEVICE_FILE, HUB_FILE, DeviceSettings, HubSettings, read_settings
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.diagnostics import Finding, probe
@@ -21,14 +22,19 @@ from roleml.shared.yaml_files import load_yaml_with_marks
 
 
 def examine_invitation(file: Path) -> Iterator[Finding]:
-    """Check the file, the proxy, TLS, the login, the permissions and the hub. A running site may stay on.
+    """Check the file, the sandbox, the proxy, TLS, the login, the permissions and the hub.
+
+    A running site may stay on.
 
     Raises:
         CommandError, ConfigError: the file cannot be read, or a value in it is wrong.
     """
-    name, url = _read_login(file)
+    settings = _read_settings(file)
+    name, url = machine_login(settings, None, settings.name if isinstance(settings, DeviceSettings) else HUB)
     broker = BrokerURL.parse(url, name)
     yield Finding("ok", "file", f"{file} is valid, and has the login of {name}")
+    if settings.sandbox is not None:
+        yield _start_sandbox()
     warning, _, remedy = key_usage_warning(broker).partition("; ")
     if warning:
         yield Finding("warning", "certificate", warning, remedy)
@@ -41,15 +47,21 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
     yield _ask_hub(url, name)
 
 
-def _read_login(file: Path) -> tuple[str, str]:
-    """Validate the file of a site, a user or the hub, and return its name and its broker URL."""
+def _read_settings(file: Path) -> DeviceSettings | HubSettings:
+    """Validate the file of a site, a user or the hub, and return its settings."""
     with reading(file):
         document, _ = load_yaml_with_marks(file, log=False)
     keys_of_hub = HUB_FILE.fields.keys() - DEVICE_FILE.fields.keys()
     if isinstance(document, dict) and not keys_of_hub.isdisjoint(document):
-        return machine_login(read_settings(HubSettings, file), None, HUB)
-    settings = read_settings(DeviceSettings, file)
-    return machine_login(settings, None, settings.name)
+        return read_settings(HubSettings, file)
+    return read_settings(DeviceSettings, file)
+
+
+def _start_sandbox() -> Finding:
+    obstacle = sandbox_obstacle()
+    if obstacle:
+        return Finding("error", "sandbox", "the sandbox cannot start, so this machine takes no run", obstacle)
+    return Finding("ok", "sandbox", "bubblewrap starts a sandbox")
 
 
 def _open_tunnels(broker: BrokerURL) -> Iterator[Finding]:

@@ -224,7 +224,7 @@ def stand_by(
         if record is not None:
             record.show_lockout("")
         add_roles(actor, folder)
-        waiting = record and WaitingRuns(folder, settings_file, login_files)
+        waiting = WaitingRuns(folder, settings_file, login_files) if record else None
         actor.add_role("device", Device(settings, parts, keys=keys, record=record, waiting=waiting))
         mailbox_of(actor).on_presence(on_presence)
         actor.when_returned(lambda *_: failed.set())

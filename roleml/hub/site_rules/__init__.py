@@ -7,4 +7,6 @@
 4. During a run, `budget` charges the noise. The library's readers and trainers keep the limits that
    `enforcement.floors_for` gives them: see `roleml.library.floors`.
 5. `censor`, `tracebacks` and `description` decide which texts leave the site.
+
+The rule `sandbox` is in `roleml.hub.execution.sandbox`.
 """

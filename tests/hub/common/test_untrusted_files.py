@@ -46,7 +46,7 @@ def folder(tmp_path, secret):
 def test_only_a_regular_file_within_the_folder_opens(folder, name):
     with open_regular_file(folder, "inner/file") as file:
         assert file.read() == b"own"
-    with pytest.raises(OSError, match="link|regular|directory|of the run"):
+    with pytest.raises(OSError, match=r"link|regular|directory|of the run"):
         open_regular_file(folder, name)
 
 

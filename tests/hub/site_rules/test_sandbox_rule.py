@@ -54,7 +54,7 @@ def test_a_mistake_never_turns_the_rule_off(tmp_path, text, error):
 
 def test_the_owner_sees_the_current_state_and_is_asked_again_without_the_sandbox(tmp_path):
     record = SiteRecord(tmp_path)
-    submission = Submission.of(Study("study", {}))
+    submission = Submission.of(Study("study", {}, []))
 
     def offer(*protection):
         use = Use(roles=["epoch"], signed=True, code_digest="d", protection=list(protection))

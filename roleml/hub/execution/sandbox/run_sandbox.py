@@ -15,7 +15,7 @@ from pathlib import Path
 from roleml.hub.common.login import INVITATION
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import Packed, Submission
-from roleml.hub.common.untrusted_files import read_beginning, reclaim, replace_entry
+from roleml.hub.common.untrusted_files import open_regular_file, read_beginning, reclaim, replace_entry
 from roleml.hub.execution.job import (
     BROKER,
     DECLARED,
@@ -68,6 +68,8 @@ class RunSandbox:
         self._view = FileView()
         self._workdir = folder
         self._temporary_folders: list[Path] = []
+        #: the size of the run's error log before this process
+        self._earlier_error_bytes = 0
         #: the variables for the command of `prepare`
         self.environment: dict[str, str] = {}
 
@@ -82,29 +84,34 @@ class RunSandbox:
             OSError, ValueError: the sandbox cannot be built, or the run breaks a rule of the site.
         """
         submission = Submission.unpack(packed, has_weights=False)
-        run = proposal_of(self._settings, self._job.assignment, submission)
-        if self._settings.rules_in_force:  # the process checks them too, but it cannot read the ledger
-            check_rules(self._settings, run, submission.digest)
+        payer = None
+        if self._settings.name != HUB:
+            run = proposal_of(self._settings, self._job.assignment, submission)
+            check_rules(self._settings, run, submission.digest)  # the process cannot read the ledger
+            payer = payer_for(self._settings, run, submission.digest)
         self.environment = process_environment(
             self._settings, self._machine_folder, NO_BROKER_URL, inherited_variables()
         )
         self._add_inputs(submission)
         self._add_own_folders()
+        with suppress(FileNotFoundError):
+            self._earlier_error_bytes = Path(self._job.results, ERROR_LOG).lstat().st_size
         descriptors = []
         if broker is not None:
             self._add_outputs()
             for file in broker.tls_files:
                 self._view.add(file, even_if_hidden=True)
-            channel = SupervisorEnd(broker, payer_for(self._settings, run, submission.digest))
+            channel = SupervisorEnd(broker, payer)
             descriptors.append(resources.enter_context(channel.open()).fileno())
             self.environment |= {BROKER: broker.for_sandbox(), CHANNEL: str(descriptors[0])}
         command = confined(words, self._view, self._folder, resources)
         return replace(command, descriptors=command.descriptors + descriptors)
 
     def advice(self, error: str) -> list[str]:
-        """Return how to allow the hidden paths that an error or the run's tracebacks name."""
-        with suppress(OSError):
-            error += "\n" + read_beginning(Path(self._job.results, ERROR_LOG), MOST_ERROR_BYTES)
+        """Return how to allow the hidden paths that an error or this process's tracebacks name."""
+        with suppress(OSError), open_regular_file(Path(self._job.results), ERROR_LOG) as log:
+            log.seek(self._earlier_error_bytes)
+            error += "\n" + log.read(MOST_ERROR_BYTES).decode(errors="replace")
         return advice_on_error(error, self._can_allow, self._workdir)
 
     def close(self) -> None:
@@ -137,15 +144,15 @@ class RunSandbox:
         if settings.script and any(map(runs_script, configs.values())):
             script = Path(settings.script)
             self._workdir = script.parent
-            for path in (script, *modules_in(script.parent), *modules_in(real_path(script).parent)):
-                self._view.add(path)
+            for code in (script, *modules_in(script.parent), *modules_in(real_path(script).parent)):
+                self._view.add(code)
         for folder in keys:
             self._add_keys(folder, configs)
 
     def _check_data(self, data: Path, other_data: set[Path]) -> None:
         """Raise ValueError if the run's data are hidden, and warn if another data set lies within them."""
         if data in map(real_path, self._private):
-            raise ValueError("its sandbox hides its data, which are in the top of its folder; move them")
+            raise ValueError("its sandbox hides its folder, which is also its data set; separate the two")
         for inner in sorted(each for each in other_data if each.is_relative_to(data)):
             logger.warning(
                 "run %d does not get %s, which is another data set. If it is also part of %s, write: "

@@ -44,6 +44,7 @@ CODES = {
     "hub": "RML-B020",
     "run": "RML-B021",
     "routing": "RML-B022",
+    "sandbox": "RML-B023",
 }
 
 

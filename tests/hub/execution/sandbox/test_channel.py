@@ -78,9 +78,7 @@ def test_a_refusal_of_the_site_s_proxy_stays_a_refusal(server):
 def test_the_url_of_a_run_has_only_its_own_password(tmp_path, scheme):
     (tmp_path / "passwords").write_text("a/b.north:p@ss/{x}\na/b.south:other\n")
     proxy = "&proxy=http://site:secret@proxy.test" if scheme == "amqps" else ""
-    text = (
-        f"{scheme}://{{actor}}@one.test,[::1]:7/a%2Fb?password_file={tmp_path}/passwords&heartbeat=3{proxy}"
-    )
+    text = f"{scheme}://{{actor}}@one.test,two.test:7/a%2Fb?password_file={tmp_path}/passwords&heartbeat=3{proxy}"
     url = BrokerURL.parse(text, "north")
     inside = BrokerURL.parse(url.for_sandbox(), "north.@1f2e3d4c")
     assert inside == replace(url, given_password="p@ss/{x}", options={"heartbeat": "3", "proxy": "sandbox"})
@@ -107,7 +105,10 @@ def test_a_charge_is_on_the_disk_when_it_returns_and_ends_at_the_run_s_epsilon(p
 
 def test_the_budget_of_all_runs_holds(payer):
     payer.ledger.store("other", Charge(DATA, 1.0))
-    with channel(payer=payer) as (connection, _), pytest.raises(ValueError, match="allows 1.5 for all runs"):
+    with (
+        channel(payer=payer) as (connection, _),
+        pytest.raises(ValueError, match=r"allows 1\.5 for all runs"),
+    ):
         ProcessEnd(connection).replace({}, STATE, 0.6)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from roleml.cli.doctor.invitation import examine_invitation
 from roleml.cli.main import main
 from roleml.hub.at_site.trial import WaitingRuns, try_run
 from roleml.hub.at_user.packing import read_submission
@@ -76,6 +78,13 @@ def test_a_trial_follows_a_rule_that_was_written_while_the_site_was_off(tmp_path
     waiting.update(DeviceSettings(name="north"), {submission.digest: (RUN, submission.pack())})
     with pytest.raises(CommandError, match="does not try run 1, since its sandbox cannot start: The program"):
         try_run(record, "1")
+
+
+def test_the_doctor_names_the_obstacle(tmp_path, without_bubblewrap):
+    keys = {"broker": "amqp://north@broker.test/study", "password": "secret", "sandbox": True}
+    _, finding = itertools.islice(examine_invitation(write(tmp_path / "north.yaml", keys)), 2)
+    assert (finding.level, finding.code) == ("error", "RML-B023")
+    assert "Install bubblewrap" in finding.remedy
 
 
 def obstacle_under(*wrapper):

@@ -1,4 +1,4 @@
-"""The files, variables and signals of a process in a real sandbox. `tests/hub/test_sandbox.py` has whole runs."""
+"""The files, variables and signals of a process in a real sandbox, without a whole run."""
 
 from __future__ import annotations
 
@@ -136,8 +136,8 @@ def test_data_are_found_through_links_and_parent_folders(site):
     (site.folder / "mounted").symlink_to(site.folder / "disk")
     (site.folder / "disk/current").symlink_to("2024")
     site.keys["data"] = "study/../mounted/current/rows.csv"
-    code = "import os, sys; print([len(open(sys.argv[1]).read()), len(os.listdir(os.path.dirname(sys.argv[1])))])"
-    assert site.run(code, site.folder / site.keys["data"]) == [0, 1]
+    code = "import json, os, sys; print(json.dumps(os.listdir(sys.argv[1])))"
+    assert site.run(code, site.folder / "study/../mounted/current") == ["rows.csv"]
 
 
 def test_a_folder_of_code_shows_only_its_modules(site):
@@ -244,9 +244,8 @@ def test_the_broker_s_certificate_is_verified_by_name(site, host, is_verified):
     received = []
 
     def receive_greeting():
-        with server.accept()[0] as plain, contextlib.suppress(OSError):
-            with context.wrap_socket(plain, server_side=True) as connection:
-                received.append(connection.recv(4))
+        with contextlib.suppress(OSError), context.wrap_socket(server.accept()[0], server_side=True) as tls:
+            received.append(tls.recv(4))
 
     code = """if True:
         import json, os
