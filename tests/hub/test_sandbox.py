@@ -14,6 +14,7 @@ import socket
 import ssl
 import subprocess
 import threading
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import urlencode, urlsplit
@@ -22,7 +23,6 @@ import pytest
 
 from roleml import federated
 from roleml.hub.at_site.trial import try_run
-from roleml.hub.common.messages import OPEN
 from roleml.hub.site_rules.budget import LEDGER, Charge, Ledger
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.record_tables import run_details
@@ -74,14 +74,9 @@ import numpy as np
 from helper import STEP
 from roleml import federated
 
-class Model:
-    params = {"weights": np.zeros(2)}
-    def get_params(self): return self.params
-    def set_params(self, params): self.params = params
-
-model = Model()
+model = {"weights": np.zeros(2)}
 for round in federated.rounds(model):
-    model.params = {"weights": model.params["weights"] + STEP * float(open("factor.txt").read())}
+    model["weights"] = model["weights"] + STEP * float(open("factor.txt").read())
     round.answer(samples=10, loss=1.0)
 """
 
@@ -218,6 +213,10 @@ def attempts_at(world, name, servers):
     return json.dumps({key: each for key, each in attempts.items() if key not in left_out}, default=str)
 
 
+def is_ready_for_trial(record):
+    return any(file.stat().st_size for file in record.folder.glob("waiting/*/job.json"))
+
+
 def report_in(output):
     return json.loads(re.search("REPORT (.*)", output)[1])
 
@@ -249,7 +248,7 @@ def tried(world):
         records = {name: SiteRecord(folder / f"roleml-{name}") for name in PAIR}
         outcome = SimpleNamespace(number=number, shown={}, trials={})
         for name, record in records.items():
-            world.until(lambda record=record: list(record.folder.glob("waiting/*/job.json")))
+            world.until(partial(is_ready_for_trial, record))
             outcome.shown[name] = dict(run_details(record, record.find(str(number))))
             has_worked, output = try_run(record, str(number))
             assert has_worked, output
@@ -305,7 +304,7 @@ def test_the_owner_sees_the_state_of_the_rule_before_she_approves(tried):
 def test_the_rules_for_columns_hold_in_an_open_run(world):
     for name in PAIR:
         configure(world, name, **RULES, environment={"ROLEML_IDENTIFIERS": "withhold"})
-    config = {"statistics": {"data": "patients", "updates": "secure-sum", "min_count": 6, "per_round": 2}}
+    config = {"statistics": {"data": "patients", "updates": "secure-sum", "min_count": 6}}
     number = world.submit(write(world.folder / "open.yaml", config | {"fleet": {"open": True}}), signed=False)
     view = world.ended(number)
     assert view.state == "finished", (view, world.log("north"))
@@ -335,7 +334,8 @@ def test_a_run_ends_at_the_limits_of_a_site(world, rule, error):
     file = study(world.folder / "public", "limited", 1, lr=next(iter(rule.values())), devices="north")
     file.with_suffix(".gate").touch()
     view = world.ended(world.submit(file))
-    assert (view.state, error in view.reason) == ("failed", True), view
+    at_site = SiteRecord(world.folder / "roleml-north").find(str(view.number))
+    assert (view.state, error in at_site.reason) == ("failed", True), at_site
 
 
 def test_a_site_keeps_its_personal_model_and_its_own_scores(world, monkeypatch):
@@ -358,7 +358,7 @@ def test_a_script_fails_on_a_hidden_file_until_the_owner_follows_the_advice(worl
     configure(world, "north", script="project/train.py")
     config = {"federated": {"script": "train.py", "rounds": 2}, "fleet": {"devices": "north"}}
     file = write(world.folder / "project/study.yaml", config)
-    assert world.ended(world.submit(file, signed=False)).state not in (*OPEN, "finished")
+    assert world.ended(world.submit(file, signed=False)).state == "failed"
     world.until(lambda: f"sandbox: {{read: [{factor}]}}" in world.log("north"))
 
     configure(world, "north", script="project/train.py", sandbox={"read": [str(factor)]})

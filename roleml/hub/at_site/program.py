@@ -27,6 +27,7 @@ from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.common.site_use import SANDBOX_LIMIT
 from roleml.hub.common.submission import RESERVED
 from roleml.hub.execution.job import NO_LOGIN
+from roleml.hub.execution.sandbox.advice import advice_on_bytecode
 from roleml.hub.execution.sandbox.readiness import CANNOT_START
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.enforcement import describe_rules
@@ -204,6 +205,8 @@ def stand_by(
             logger.info("%s", line)
     if settings().sandbox is not None:
         logger.info("its runs get a sandbox. %s", SANDBOX_LIMIT)
+        if advice := advice_on_bytecode():
+            logger.warning("%s", advice)
     if parts.paused() in ("", CANNOT_START):  # the owner's commands show why the sandbox cannot start
         require_writable(folder)
         if record is not None:

@@ -127,6 +127,19 @@ def test_a_process_gets_its_job_in_files_and_the_password_only_in_its_environmen
     assert list(map(process.environment.get, names)) == [URL, None, str(Path.cwd() / "keys"), "3", "3"]
 
 
+def test_a_report_can_neither_fill_the_memory_nor_overflow_a_float(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "MOST_REPORT_BYTES", 10)
+    machine.begin(ONE)
+    machine.started[0].write(b"x" * 11)
+    machine.started[0].report("running", nbytes=5)
+    with pytest.raises(ValueError, match="too large"):
+        machine.started[0].report("running", nbytes=10**400)
+    machine.after(1)
+    assert machine.parts.activities() == {"one": Activity("running", nbytes=5)}
+
+
 def test_the_last_whole_report_counts_and_other_output_is_logged(
     machine: Machine, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 
 from roleml.hub.execution.sandbox.file_view import real_path
@@ -59,6 +61,17 @@ def advice_on_start(program: str, root: Path = Path("/")) -> list[str]:
             "ProtectKernelTunables, ProtectKernelLogs or ProtectHostname"
         )
     return advice
+
+
+def advice_on_bytecode(packages: Sequence[str] = ("torch", "sklearn")) -> str:
+    """Return how to compile the first of these large packages that lacks its bytecode, or an empty text."""
+    for spec in filter(None, map(find_spec, packages)):
+        if spec.origin and spec.cached and not os.path.exists(spec.cached):
+            return (
+                f"{spec.name} is not compiled, and a run in a sandbox cannot store that work. To let runs "
+                f"start faster, run once: {sys.executable} -m compileall -q {Path(spec.origin).parents[1]}"
+            )
+    return ""
 
 
 def advice_on_error(error: str, can_allow: Callable[[Path], bool], workdir: Path) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import compileall
 import itertools
 import os
 import subprocess
@@ -18,7 +19,7 @@ from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.site_use import Use
 from roleml.hub.execution.sandbox import readiness
-from roleml.hub.execution.sandbox.advice import advice_on_start
+from roleml.hub.execution.sandbox.advice import advice_on_bytecode, advice_on_start
 from roleml.hub.execution.sandbox.bubblewrap import find_bubblewrap
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.rules import Sandbox
@@ -129,6 +130,15 @@ def test_each_restriction_has_its_advice(tmp_path, monkeypatch, name, text, advi
     (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / name).write_text(text)
     assert [advice in each for each in advice_on_start(str(program), tmp_path)] == [True]
+
+
+def test_the_owner_is_told_to_compile_a_package_without_bytecode(tmp_path, monkeypatch):
+    (tmp_path / "large").mkdir()
+    (tmp_path / "large/__init__.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    assert advice_on_bytecode(["absent", "large"]).endswith(f"-m compileall -q {tmp_path}")
+    compileall.compile_dir(tmp_path, quiet=1)
+    assert advice_on_bytecode(["absent", "large"]) == ""
 
 
 def test_bubblewrap_is_found_beside_python_but_not_in_the_working_directory(tmp_path, monkeypatch):

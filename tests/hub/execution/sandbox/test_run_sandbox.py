@@ -18,7 +18,7 @@ import pytest
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import Assignment
 from roleml.hub.execution.job import DECLARED, SUBMISSION, Job
-from roleml.hub.execution.sandbox import file_view
+from roleml.hub.execution.sandbox import file_view, software
 from roleml.hub.execution.sandbox.bubblewrap import START_FOLDER, confined_pid
 from roleml.hub.execution.sandbox.run_sandbox import RunSandbox, reclaim_part
 from roleml.hub.site_rules.budget import Charge, Ledger
@@ -208,6 +208,15 @@ def test_a_run_has_no_capabilities_and_a_private_part_of_the_spool_folder(site):
     assert len(list(site.folder.glob("spool/*/own"))) == 1
     site.sandbox.close()
     assert os.listdir(site.folder / "spool") == ["others"]
+
+
+def test_gpu_devices_are_passed_in(site, monkeypatch):
+    """A file stands for the device, so this only shows that a run can open it for writing."""
+    site.create("dev/nvidia0", "dev/sda")
+    monkeypatch.setattr(software, "_GPU_DEVICES", [f"{site.folder}/dev/nvidia*"])
+    code = "import json, os, sys; os.chdir(sys.argv[1]); open('nvidia0', 'w')"
+    code += "; print(json.dumps(os.listdir()))"
+    assert site.run(code, site.folder / "dev") == ["nvidia0"]
 
 
 def test_loader_workers_and_cached_models_work_and_the_cache_shows_no_login_or_data_set(site, monkeypatch):
