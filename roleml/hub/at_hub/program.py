@@ -47,7 +47,7 @@ def run_hub(file: Path | None, ready_file: Path | None = None, **given: Any) -> 
 
     try:
         return stand_by(
-            HUB, url, lambda: current().of_own_machine(), ready_file, add_hub, current.fault, file
+            HUB, url, lambda: current().of_own_machine(), ready_file, add_hub, current.fault, file=file
         )
     finally:
         stopped.set()

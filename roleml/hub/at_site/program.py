@@ -129,7 +129,13 @@ def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) 
     if name in RESERVED:
         raise CommandError(f"a site cannot be named {name}; choose another name with --name")
     return stand_by(
-        name, url, lambda: replace(current(), name=name), ready_file, lambda *_: None, current.fault, file
+        name,
+        url,
+        lambda: replace(current(), name=name),
+        ready_file,
+        lambda *_: None,
+        current.fault,
+        file=file,
     )
 
 
@@ -176,6 +182,7 @@ def stand_by(
     ready_file: Path | None,
     add_roles: Callable[[BaseActor, Path], object],
     fault: Callable[[], str],
+    *,
     file: Path | None = None,
 ) -> int:
     """Connect as the machine `name`, and supervise its runs until a signal. Return the exit code.
