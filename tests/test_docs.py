@@ -303,7 +303,14 @@ def test_parts_of_configurations_in_the_manual_are_yaml(page: Path, tmp_path: Pa
             for name, element in content.items():
                 ELEMENT_IMPLEMENTATION.check(element, (name,), problems)
             problems.raise_if_any()
-        elif page.name in ("hub.md", "site-rules.md", "site-network.md", "large-models.md", "own-devices.md"):
+        elif page.name in (
+            "hub.md",
+            "sandbox.md",
+            "site-rules.md",
+            "site-network.md",
+            "large-models.md",
+            "own-devices.md",
+        ):
             (HUB_FILE if "users" in content else DEVICE_FILE).check(content, (), problems)
             problems.raise_if_any()
         elif all(isinstance(value, dict) or value in list(PROFILES) for value in content.values()):
