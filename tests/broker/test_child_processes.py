@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import signal
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
+import psutil
 import pytest
 
 from tests.actors import DEADLINE_S, Probe, at, in_thread
@@ -114,8 +115,11 @@ def test_a_task_whose_worker_ends_with_the_stop_runs_in_the_next_process(
         os.kill(first.pid, number)
         assert first.end() == 128 + number
     (tmp_path / "again").touch()
-    with edge(tmp_path, broker_url):
+    with edge(tmp_path, broker_url) as second:
         assert task.result(DEADLINE_S) == 7
+        for child in psutil.Process(second.pid).children(recursive=True):  # a lasting pool outlives a kill
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
 
 
 def test_a_task_with_children_that_is_cancelled_at_the_stop_silences_no_other_call(
