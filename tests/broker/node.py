@@ -27,6 +27,8 @@ START_DEADLINE_S = 90.0
 STOP_DEADLINE_S = 20.0
 COOKIE = "roleml-tests"
 QUICK_START = Path(__file__).with_name("quick_start.erl")
+#: Each minute, this monitor would start another Erlang VM. That takes two thirds of an idle node's time.
+PAUSE_EPMD_MONITOR = "catch sys:suspend(rabbit_epmd_monitor), ok"
 
 INSTALL_HINT = (
     "no RabbitMQ for the tests: run `sudo brokers/install-debian.sh` (apt-get install rabbitmq-server), "
@@ -112,6 +114,7 @@ class Node(Administration):
             self._prepare()
             self._launch()
             self._wait_until_ready(time.monotonic() + deadline_s)
+            self.evaluate(PAUSE_EPMD_MONITOR)
         except BaseException:
             self._end_process(signal.SIGKILL)
             if fresh:
