@@ -7,12 +7,19 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+from roleml.shared.module_files import walk_statements
+
 ROOT = Path(__file__).resolve().parent.parent
 
 
 @cache
 def source_files() -> list[Path]:
     return sorted((ROOT / "roleml").rglob("*.py"))
+
+
+@cache
+def _source_file_set() -> frozenset[Path]:
+    return frozenset(source_files())
 
 
 def module_name(path: Path) -> str:
@@ -28,8 +35,10 @@ def is_type_checking(node: ast.If) -> bool:
 
 
 def runtime_nodes(tree: ast.AST) -> Iterator[ast.AST]:
-    """Yield all nodes except those for type checkers only. Imports inside functions are included."""
+    """Yield all statements except those for type checkers only. Those inside functions are included."""
     for child in ast.iter_child_nodes(tree):
+        if isinstance(child, ast.expr):
+            continue
         if isinstance(child, ast.If) and is_type_checking(child):
             for other in child.orelse:
                 yield other
@@ -49,7 +58,8 @@ def find_imports(path: Path, for_types: bool) -> Iterator[tuple[int, str]]:
     package = module_name(path).split(".")
     if path.name != "__init__.py":
         package = package[:-1]
-    for node in (ast.walk if for_types else runtime_nodes)(ast.parse(path.read_text(encoding="utf-8"))):
+    walk = walk_statements if for_types else runtime_nodes
+    for node in walk(ast.parse(path.read_text(encoding="utf-8"))):
         if isinstance(node, ast.Import):
             for alias in node.names:
                 yield node.lineno, alias.name
@@ -67,6 +77,6 @@ def file_of(name: str) -> Path:
     """Return the file of a module of RoleML, or of a name in such a module."""
     path = ROOT.joinpath(*name.split("."))
     for file in (path / "__init__.py", path.with_suffix(".py")):
-        if file in source_files():
+        if file in _source_file_set():
             return file
     return file_of(name.rpartition(".")[0])

@@ -91,14 +91,29 @@ def is_hidden(name: str, module: ModuleType) -> bool:
     return found is not None and not same_file(found, getattr(module, "__file__", None))
 
 
-def imports_of(file: str) -> Iterator[str]:
-    """Yield the names of the modules that a file imports."""
+def imports_of(file: str) -> tuple[str, ...]:
+    """Return the names of the modules that a file imports."""
+    return _imports_in(Path(file).read_bytes())
+
+
+@lru_cache(maxsize=4096)  # each submission searches all files of the user's packages
+def _imports_in(source: bytes) -> tuple[str, ...]:
     try:
-        tree = ast.parse(Path(file).read_bytes())
+        tree = ast.parse(source)
     except (SyntaxError, ValueError):  # the import will raise it
-        return
-    for node in ast.walk(tree):
+        return ()
+    names = []
+    for node in walk_statements(tree):
         if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
+            names += [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
-            yield node.module
+            names.append(node.module)
+    return tuple(names)
+
+
+def walk_statements(tree: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes in the order of `ast.walk`, but skip the expressions, which are most of them."""
+    nodes = [tree]
+    for node in nodes:
+        yield node
+        nodes += [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr)]
