@@ -40,6 +40,8 @@ pytest_plugins = [
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
 os.environ["OMP_NUM_THREADS"] = "1"
+# argparse would search for a translation of each of its texts, which takes a third of a parser's time.
+os.environ["LANGUAGE"] = "C"
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
 os.environ.pop("ROLEML_BROKER", None)
 for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test would get these from `make test`

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.programs import ROOT
+from tests.released.releases import LAST_RELEASE
+from tests.warm.stand_in import LAST_RELEASE_FOLDER
 
 
 def extract_package(version: str, folder: Path) -> None:
@@ -26,23 +28,20 @@ def extract_package(version: str, folder: Path) -> None:
 
 
 @pytest.fixture(scope="session")
-def package_of(tmp_path_factory, pytestconfig):
+def package_of(warm_folder):
     """Return a function that gives the folder with the package of a version. None is this version.
 
     The workers of a test run share these folders, so that Python compiles each release only once.
     """
-    base = tmp_path_factory.getbasetemp()
-    is_worker = hasattr(pytestconfig, "workerinput")
-    folder = (base.parent if is_worker else base) / "released"
-    folder.mkdir(exist_ok=True)
 
     def checkout(version):
         if version is None:
             return str(ROOT)
-        with (folder / "lock").open("wb") as lock:
+        folder = warm_folder / (LAST_RELEASE_FOLDER if version == LAST_RELEASE else version)
+        with (warm_folder / "releases.lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not (folder / version).exists():
-                extract_package(version, folder / version)
-        return str(folder / version)
+            if not folder.exists():
+                extract_package(version, folder)
+        return str(folder)
 
     return checkout

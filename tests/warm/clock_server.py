@@ -12,13 +12,16 @@ import sys
 
 from roleml.simulation.virtual import serving
 from roleml.virtual.world import World
-from tests.warm.server import accept, fork_program, settle
+from tests.warm.server import accept, fork_program, move_into_huge_pages, settle
 
-#: what most runs import beyond `serving`
+#: What most runs import beyond `serving`. The last release must have these modules too.
 MODULES = [
+    "dp_accounting",
     "roleml.cli.main",
     "roleml.library.architectures.gossip",
     "roleml.library.architectures.hierarchy",
+    "roleml.library.federated.aggregator",
+    "roleml.library.federated.coordinator",
     "roleml.library.models.sklearn",
     "roleml.library.trainers.epoch",
     "roleml.simulation.groups.trainer",
@@ -29,6 +32,7 @@ def serve(world: World, listener: str) -> None:
     for name in MODULES:
         importlib.import_module(name)
     gc.freeze()
+    move_into_huge_pages()
     request = fork_program(accept(socket.socket(fileno=int(listener))))
     settle(request | {"executable": sys.executable})
     serving.serve(world, request["arguments"][-1])

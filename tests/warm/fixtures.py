@@ -2,7 +2,8 @@
 
 It replaces `sys.executable` for each test and its fixtures. Programs that start with it, and their children,
 are forked from a server that has done the imports. Each is a process with its own folder, environment,
-streams and signals. A program with another version of RoleML in its `PYTHONPATH` imports that one itself.
+streams and signals. The last release has servers of its own. A program with any other version of RoleML in
+its `PYTHONPATH` imports that one itself.
 
 A warm start differs from a cold one, so the following tests need the mark `cold_starts`:
 
@@ -27,6 +28,7 @@ import sys
 import tempfile
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -34,50 +36,49 @@ from tests.programs import ROOT
 from tests.warm import stand_in
 
 HERE = Path(__file__).parent
+#: On macOS, the system's libraries do not survive a fork.
+CAN_FORK = sys.platform == "linux"
 #: This program waits for the first connection, and then becomes the server. So an unused one costs nothing.
 ON_DEMAND = """
 import os, select, sys
 if sys.stdin not in select.select([sys.stdin, int(sys.argv[-1])], [], [])[0]:
     os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 """
-#: the arguments of Python for each server, and its environment variables
-SERVERS = {
-    stand_in.WITH_ROLEML: ([HERE / "server.py", ROOT], {}),
-    stand_in.WITHOUT_ROLEML: ([HERE / "server.py", ""], {}),
-    stand_in.WITH_VIRTUAL_CLOCK: (
-        ["-S", stand_in.CLOCK_START, "tests.warm.clock_server", "serve"],
-        {"PYTHONPATH": str(ROOT)},
-    ),
-}
 
 
 class ForkServers(contextlib.ExitStack):
-    """The servers of one process of pytest. They end when it closes this stack."""
+    """The servers of one run of pytest. They end when it closes this stack.
 
-    def __init__(self) -> None:
+    Args:
+        shared_folder: in a worker of pytest-xdist, the `folder` of the process that has started it.
+    """
+
+    def __init__(self, shared_folder: str | None) -> None:
         super().__init__()
         self.cold_python = sys.executable
+        self._shared_folder = shared_folder
         self._environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
         self._has_imported = False
 
     @cached_property
-    def warm_python(self) -> str:
-        """The path of a stand-in for `python`. Its folder also has one for `roleml`."""
-        if sys.platform != "linux":  # on macOS, the system's libraries do not survive a fork
-            return self.cold_python
+    def folder(self) -> Path:
+        """The folder with the sockets, and with stand-ins for `python` and `roleml`."""
         if Path(self.cold_python).with_name(stand_in.WITH_ROLEML).is_socket():
-            return self.cold_python  # a test has started this pytest, which shares that test's servers
+            return Path(self.cold_python).parent  # a test has started this pytest, and shares its servers
+        if self._shared_folder is not None:
+            return Path(self._shared_folder)
 
         # The path of a socket must be short.
-        folder = self.enter_context(tempfile.TemporaryDirectory(prefix="roleml-warm-"))
-        for name in SERVERS:
-            self._start_server(name, folder)
-        python = shlex.join([self.cold_python, "-IS", stand_in.__file__, folder])
-        script = shlex.quote(str(Path(self.cold_python).with_name("roleml")))
-        for name, command in {"python": python, "roleml": f"{python} {script}"}.items():
-            Path(folder, name).write_text(f'#!/bin/sh\nexec {command} "$@"\n', encoding="utf-8")
-            Path(folder, name).chmod(0o755)
-        return f"{folder}/python"
+        folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="roleml-warm-"))).resolve()
+        if CAN_FORK:
+            self._start_servers(folder)
+            self._write_stand_ins(folder)
+        return folder
+
+    @property
+    def warm_python(self) -> str:
+        """The path of the stand-in for `python`."""
+        return str(self.folder / "python") if CAN_FORK else self.cold_python
 
     def wait_for_imports(self) -> None:
         """Return when the main server is ready, so that its imports do not use up a deadline of a test."""
@@ -85,10 +86,27 @@ class ForkServers(contextlib.ExitStack):
             subprocess.run([self.warm_python, "-c", ""], env=self._environment, check=True)
             self._has_imported = True
 
-    def _start_server(self, name: str, folder: str) -> None:
-        arguments, variables = SERVERS[name]
+    def _write_stand_ins(self, folder: Path) -> None:
+        python = shlex.join([self.cold_python, "-IS", stand_in.__file__, str(folder)])
+        script = shlex.quote(str(Path(self.cold_python).with_name("roleml")))
+        for name, command in {"python": python, "roleml": f"{python} {script}"}.items():
+            (folder / name).write_text(f'#!/bin/sh\nexec {command} "$@"\n', encoding="utf-8")
+            (folder / name).chmod(0o755)
+
+    def _start_servers(self, folder: Path) -> None:
+        self._start_server(folder / stand_in.WITHOUT_ROLEML, [HERE / "server.py", ""])
+        last_release = folder / stand_in.LAST_RELEASE_FOLDER
+        for project, name, name_with_clock in [
+            (ROOT, stand_in.WITH_ROLEML, stand_in.WITH_VIRTUAL_CLOCK),
+            (last_release, stand_in.WITH_LAST_RELEASE, stand_in.WITH_CLOCK_OF_LAST_RELEASE),
+        ]:
+            self._start_server(folder / name, [HERE / "server.py", project])
+            clock = ["-S", project / "roleml" / stand_in.CLOCK_START, "tests.warm.clock_server", "serve"]
+            self._start_server(folder / name_with_clock, clock, PYTHONPATH=f"{project}{os.pathsep}{ROOT}")
+
+    def _start_server(self, address: Path, arguments: list[str | Path], **variables: str) -> None:
         with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(f"{folder}/{name}")
+            listener.bind(str(address))
             listener.listen()
             server = subprocess.Popen(
                 [self.cold_python, "-IS", "-c", ON_DEMAND, *arguments, str(listener.fileno())],
@@ -116,7 +134,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "cold_starts: each of its programs starts in a new interpreter")
-    config.stash[_SERVERS] = ForkServers()
+    config.stash[_SERVERS] = ForkServers(getattr(config, "workerinput", {}).get("warm_folder"))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """Let all workers of pytest-xdist use the same servers, so that each server imports only once."""
+    node.workerinput["warm_folder"] = str(node.config.stash[_SERVERS].folder)
 
 
 @pytest.hookimpl(tryfirst=True)  # before the fixtures, which may start programs too
@@ -139,3 +163,9 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 def warm_python(pytestconfig: pytest.Config) -> str:
     """The stand-in for `python`, for a test that has the mark `cold_starts` and needs both kinds of start."""
     return pytestconfig.stash[_SERVERS].warm_python
+
+
+@pytest.fixture(scope="session")
+def warm_folder(pytestconfig: pytest.Config) -> Path:
+    """The folder of the servers. All workers share it, as does a pytest that a test starts."""
+    return pytestconfig.stash[_SERVERS].folder

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import ctypes
 import fcntl
 import gc
 import importlib
@@ -28,7 +29,10 @@ from typing import Any
 
 PACKAGES = [
     "numpy",
+    "cryptography.hazmat.backends.openssl.backend",
+    "cryptography.hazmat.primitives.asymmetric.ed25519",
     "dp_accounting",
+    "encodings.idna",
     "matplotlib.backends.backend_agg",
     "matplotlib.figure",
     "msgpack",
@@ -40,7 +44,7 @@ PACKAGES = [
     "torch",
     "yaml",
 ]
-#: These modules import the parts of RoleML that most programs need.
+#: These modules import the parts of RoleML that most programs need. The last release must have them too.
 ROLEML_MODULES = [
     "roleml.cli.main",
     "roleml.cli.progress.display",
@@ -50,8 +54,11 @@ ROLEML_MODULES = [
     "roleml.experiments.checks.runs",
     "roleml.experiments.short_form.expansion",
     "roleml.federated",
+    "roleml.hub.at_hub.program",
     "roleml.hub.at_site.program",
     "roleml.hub.execution.process",
+    "roleml.library.federated.aggregator",
+    "roleml.library.federated.coordinator",
     "roleml.library.federated.server_roles",
     "roleml.library.models.sklearn",
     "roleml.library.trainers.epoch",
@@ -62,6 +69,8 @@ ROLEML_MODULES = [
 MOST_DESCRIPTORS = 200
 #: With Python's own thresholds, the search for garbage visits the objects of torch again and again.
 GC_THRESHOLDS = (50_000, 20, 100)
+HUGE_PAGE_BYTES = 2 * 2**20
+MADV_COLLAPSE = 25
 
 
 def import_packages(roleml_folder: str) -> None:
@@ -79,6 +88,7 @@ def import_packages(roleml_folder: str) -> None:
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     gc.enable()
+    move_into_huge_pages()
 
 
 def import_roleml(folder: str) -> None:
@@ -87,6 +97,24 @@ def import_roleml(folder: str) -> None:
         importlib.import_module(name)
     sys.path.remove(folder)
     importlib.import_module("roleml.shared.build").build_id()  # it reads all modules, and keeps the result
+    importlib.import_module("roleml.hub.site_rules.censor").Censor().text("")  # it learns their phrases
+
+
+def move_into_huge_pages() -> None:
+    """Make forks of this process cheap. Before Linux 6.1, this has no effect.
+
+    A fork copies an entry for each page, and the child's end removes it. A huge page replaces 512 others.
+    """
+    madvise = ctypes.CDLL(None).madvise
+    madvise.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int
+    with open("/proc/self/maps", "rb") as file:
+        mappings = [line.split() for line in file]
+    for addresses, permissions, _, _, _, *name in mappings:
+        if permissions == b"rw-p" and name in ([], [b"[heap]"]):
+            start, end = (int(each, 16) for each in addresses.split(b"-"))
+            start += -start % HUGE_PAGE_BYTES
+            for page in range(start, end - HUGE_PAGE_BYTES + 1, HUGE_PAGE_BYTES):
+                madvise(page, HUGE_PAGE_BYTES, MADV_COLLAPSE)  # it refuses a page that was never used
 
 
 def accept(listener: socket.socket) -> socket.socket:

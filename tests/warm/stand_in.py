@@ -2,24 +2,29 @@
 
 Signals to this process go to the program, and this process ends as the program does. The arguments are the
 folder with the servers' sockets, and those of `python`.
+
+It starts thousands of times, so it imports little: `signal` and `socket` would take half of its time.
 """
 
 from __future__ import annotations
 
-import contextlib
+import _signal as signal
+import _socket as socket
 import marshal
 import os
-import signal
-import socket
 import sys
 
 # the names of the servers' sockets
 WITH_ROLEML = "with-roleml"
 WITHOUT_ROLEML = "without-roleml"
 WITH_VIRTUAL_CLOCK = "with-virtual-clock"
+WITH_LAST_RELEASE = "with-last-release"
+WITH_CLOCK_OF_LAST_RELEASE = "with-clock-of-last-release"
+#: the folder beside the sockets into which the last release is extracted
+LAST_RELEASE_FOLDER = "last-release"
 
 PACKAGE = os.path.realpath(os.path.join(os.path.dirname(__file__), "../../roleml"))
-CLOCK_START = f"{PACKAGE}/virtual/start.py"
+CLOCK_START = "virtual/start.py"
 #: A server imitates the effect of these variables, whatever their values.
 IMITATED_VARIABLES = {"PYTHONDONTWRITEBYTECODE", "PYTHONPATH", "PYTHONUNBUFFERED"}
 #: It imitates these only with the given value.
@@ -27,7 +32,7 @@ IMITATED_VALUES = {"PYTHONIOENCODING": "utf-8:replace", "PYTHONWARNINGS": "error
 SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 
 
-def choose_server(arguments: list[str]) -> str | None:
+def choose_server(folder: str, arguments: list[str]) -> str | None:
     """Return the server for a program, or None if it needs something that only a cold start does."""
     if not arguments or os.environ.get("OMP_NUM_THREADS", "1") != "1":
         return None
@@ -36,19 +41,20 @@ def choose_server(arguments: list[str]) -> str | None:
         for name, value in os.environ.items()
         if name.startswith("PYTHON") and name not in IMITATED_VARIABLES and IMITATED_VALUES.get(name) != value
     }
-    if arguments[:-1] == ["-S", CLOCK_START, "roleml.simulation.virtual.serving", "serve"]:
-        return WITH_VIRTUAL_CLOCK if other_variables == {"PYTHONHASHSEED": "0"} else None
+    last_release = os.path.join(folder, LAST_RELEASE_FOLDER, "roleml")
+    for package, server in ((PACKAGE, WITH_VIRTUAL_CLOCK), (last_release, WITH_CLOCK_OF_LAST_RELEASE)):
+        if arguments[:-1] == ["-S", f"{package}/{CLOCK_START}", "roleml.simulation.virtual.serving", "serve"]:
+            return server if other_variables == {"PYTHONHASHSEED": "0"} else None
     is_script = not arguments[0].startswith("-")
     if other_variables or not (is_script or arguments[0] in ("-c", "-m")):
         return None
     first_folder = os.path.dirname(os.path.realpath(arguments[0])) if is_script else "."
     folders = [first_folder, *os.environ.get("PYTHONPATH", "").split(os.pathsep)]
-    return WITHOUT_ROLEML if any(map(has_another_roleml, folders)) else WITH_ROLEML
-
-
-def has_another_roleml(folder: str) -> bool:
-    package = os.path.realpath(os.path.join(folder, "roleml"))
-    return package != PACKAGE and (os.path.isdir(package) or os.path.isfile(f"{package}.py"))
+    places = [os.path.realpath(os.path.join(each, "roleml")) for each in folders]
+    packages = [place for place in places if os.path.isdir(place) or os.path.isfile(f"{place}.py")]
+    if packages[:1] == [last_release]:
+        return WITH_LAST_RELEASE
+    return WITH_ROLEML if set(packages) <= {PACKAGE} else WITHOUT_ROLEML
 
 
 def run_by_server(folder: str, server: str, arguments: list[str]) -> int:
@@ -61,19 +67,22 @@ def run_by_server(folder: str, server: str, arguments: list[str]) -> int:
             "environment": dict(os.environ),
             "executable": f"{folder}/python",
             "folder": os.getcwd(),
-            "ignored": [int(each) for each in SIGNALS if signal.getsignal(each) == signal.SIG_IGN],
+            "ignored": [each for each in SIGNALS if signal.getsignal(each) == signal.SIG_IGN],
             "umask": os.umask(0o077),
         }
     )
     connection = socket.socket(socket.AF_UNIX)
     connection.connect(f"{folder}/{server}")
     lifeline, _ = os.pipe()  # the other end closes when this process ends
-    socket.send_fds(connection, [len(request).to_bytes(4, "big")], [*descriptors, lifeline])
+    numbers = b"".join(each.to_bytes(4, sys.byteorder) for each in [*descriptors, lifeline])
+    connection.sendmsg([len(request).to_bytes(4, "big")], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, numbers)])
     connection.sendall(request)
 
     def pass_on(number: int, _: object) -> None:
-        with contextlib.suppress(ConnectionError):  # the program has just ended
+        try:
             connection.send(bytes([number]))
+        except ConnectionError:  # the program has just ended
+            return
 
     for each in SIGNALS:
         signal.signal(each, pass_on)
@@ -86,7 +95,7 @@ def main(folder: str, *words: str) -> None:
     arguments = list(words)
     if arguments[:1] == ["-u"]:
         os.environ["PYTHONUNBUFFERED"] = arguments.pop(0)
-    server = choose_server(arguments)
+    server = choose_server(folder, arguments)
     if server is None:
         os.execv(sys.executable, [sys.executable, *arguments])
     code = run_by_server(folder, server, arguments)

@@ -13,6 +13,8 @@ import pytest
 from roleml.simulation.virtual import caller
 from tests.library.architectures.absent import rounds_of, simulate
 from tests.programs import ROOT, Program
+from tests.released.conftest import package_of  # noqa: F401  # a fixture
+from tests.released.releases import LAST_RELEASE
 from tests.warm import stand_in
 from tests.warm.fixtures import start_programs_with
 
@@ -84,9 +86,9 @@ def test_a_run_on_the_virtual_clock_is_the_same_as_after_a_real_start(warm_pytho
     assert (rounds_of(warm), warm.result, warm.seconds) == (rounds_of(real), real.result, real.seconds)
 
 
-def test_a_run_on_the_virtual_clock_goes_to_its_own_server(monkeypatch):
+def test_a_run_on_the_virtual_clock_goes_to_its_own_server(monkeypatch, tmp_path):
     monkeypatch.setattr(os, "environ", {"OMP_NUM_THREADS": "1", "PYTHONHASHSEED": "0"})
-    assert stand_in.choose_server([*caller._COMMAND, "7"]) == stand_in.WITH_VIRTUAL_CLOCK
+    assert stand_in.choose_server(str(tmp_path), [*caller._COMMAND, "7"]) == stand_in.WITH_VIRTUAL_CLOCK
 
 
 def test_only_a_warm_program_begins_with_roleml(warm_python):
@@ -111,6 +113,16 @@ def test_a_program_imports_the_version_in_its_path(warm_python, tmp_path, argume
     environment = {**os.environ, "PYTHONPATH": path}
     shown = subprocess.check_output([warm_python, *arguments.split()], cwd=tmp_path / folder, env=environment)
     assert shown == b"released\n"
+
+
+@pytest.mark.slow
+def test_a_program_of_the_last_release_begins_with_that_release(warm_python, package_of, tmp_path):  # noqa: F811
+    program = "import sys; print('roleml.federated' in sys.modules); import roleml; print(roleml.__file__)"
+    release = package_of(LAST_RELEASE)
+    environment = {**os.environ, "PYTHONPATH": release}
+    for folder, project, is_imported in [(tmp_path, release, sys.platform == "linux"), (ROOT, ROOT, False)]:
+        shown = subprocess.check_output([warm_python, "-c", program], cwd=folder, env=environment, text=True)
+        assert shown.splitlines() == [str(is_imported), f"{project}/roleml/__init__.py"]
 
 
 @pytest.mark.parametrize("environment", [{}, {"OMP_NUM_THREADS": "1"}])

@@ -56,6 +56,7 @@ Censor().text("")  # it learns the phrases of all imported modules
 # Linux divides the processors among sessions. With one each, the sites would starve the hub and the broker.
 os.setsid = os.setpgrp
 server.PACKAGES = server.ROLEML_MODULES = []
+server.move_into_huge_pages = lambda: None  # they would change the measured memory
 server.main()
 """
 _PYTHON = """#!/bin/bash
