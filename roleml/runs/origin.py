@@ -17,6 +17,7 @@ from typing import Any
 
 import roleml
 from roleml.shared.build import build_id
+from roleml.shared.module_files import files_in
 from roleml.shared.printable import without_passwords
 from roleml.shared.replacing import replacing
 
@@ -56,9 +57,11 @@ def _installed_versions(_folder_times: tuple[tuple[str, int], ...]) -> dict[str,
 def own_modules(sources: Iterable[str]) -> dict[str, bytes]:
     """Return the source code of the modules imported so far from the folders `sources`, by relative path."""
     folders = tuple(sources)
+    # Torch has thousands of modules, so the search first compares their names with those in the folders.
+    tops = {"__main__", *(entry.removesuffix(".py") for folder in folders for entry in files_in(folder))}
     modules = {}
-    for name, module in list(sys.modules.items()):
-        file = getattr(module, "__dict__", {}).get("__file__")
+    for name in [name for name in list(sys.modules) if name.partition(".")[0] in tops]:
+        file = getattr(sys.modules.get(name), "__dict__", {}).get("__file__")
         if not isinstance(file, str) or not file.startswith(folders) or name.split(".")[0] == "roleml":
             continue
         stem = Path(file).stem if name == "__main__" else name.replace(".", "/")
