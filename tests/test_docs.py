@@ -9,6 +9,7 @@ import json
 import re
 import shlex
 import signal
+from functools import cache
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
@@ -50,6 +51,7 @@ from tests.programs import ROOT, run_program
 from tests.released.releases import RELEASES
 
 
+@cache
 def load_generator() -> object:
     spec = importlib.util.spec_from_file_location("docs_generate", DOCS / "tools/generate.py")
     assert spec is not None
@@ -249,6 +251,7 @@ def commands_of(page: Path) -> list[list[str]]:
 def test_every_command_in_the_manual_is_valid() -> None:
     targets = re.findall(r"^([a-z-]+):.*##", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE)
     extras = tomllib_extras()
+    root_parser = parser()
     seen = 0
     for page in PAGES:
         for words in commands_of(page):
@@ -256,7 +259,7 @@ def test_every_command_in_the_manual_is_valid() -> None:
             if "--help" in arguments or arguments[:1] == ["help"]:
                 continue  # ends the program; the page's own test runs it
             if program.endswith("roleml"):
-                parser().parse_args(arguments)  # ends the test with an error message
+                root_parser.parse_args(arguments)  # ends the test with an error message
                 seen += 1
             elif program == "make":
                 assert arguments[0] in targets, f"{page.name}: make {arguments[0]}"
