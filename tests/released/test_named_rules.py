@@ -76,6 +76,9 @@ def test_an_old_site_still_trains_and_a_warning_says_that_it_stores_no_personal_
         run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=2, **at_hub)
     assert "no personal model is stored for south (it needs RoleML 1.0.0)" in " ".join(str(run).split())
     assert len(federated.load(tmp_path / "roleml-north/models/run-1").predict("rows.csv")) == 300
+    sites_by_kind = {caveat.kind.value: caveat.sites for caveat in run.caveats}
+    assert sites_by_kind["rare-values-may-be-replaced"] == ("north",)
+    assert sites_by_kind["rare-values-unprotected"] == ("south",)
 
 
 @pytest.mark.broker

@@ -193,17 +193,20 @@ def test_a_study_trains_after_each_step_of_its_upkeep(broker_server, package_of,
         study.train("north", "south", "west")
 
         study.follow("Remove a site")
-        study.wait_for_log("south", "is deleted")
+        study.wait_for_log("south", "south has stopped, since the broker has ended its login")
         assert study.is_locked_out("south")
         study.stop("south")
         study.accept_keys("north", "west")
         study.train("north", "west")
 
+        study.type("roleml hub init study --users bob")
+        assert "delete bob from 'trusts'" in study.follow("Remove a user")
+
         assert "set 'password' in your invitation" in study.follow("Change a password")
         study.wait_for_log("north", "is deleted")
         assert study.is_locked_out("north")
         owner_warnings = SiteRecord(study.folder / "north/roleml-north").faults
-        wait_until(lambda: "current 'password'" in "".join(owner_warnings()), DEADLINE_S)
+        wait_until(lambda: "copy its 'password'" in "".join(owner_warnings()), DEADLINE_S)
         wait_until(lambda: "new password" in study.type("roleml status study/alice.invitation"), DEADLINE_S)
         study.copy_key("north", "password")
         assert not owner_warnings()

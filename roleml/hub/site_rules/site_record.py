@@ -5,11 +5,9 @@ The site and the owner's commands share only this file, so the owner needs neith
 
 from __future__ import annotations
 
-import getpass
 import hashlib
 import itertools
 import logging
-import os
 import pprint
 import re
 import shutil
@@ -23,7 +21,7 @@ from typing import Any
 
 from roleml.hub.common.delivery import WEIGHT_FILES, Offer
 from roleml.hub.common.messages import Assignment
-from roleml.hub.common.record import Line, Record
+from roleml.hub.common.record import Line, Record, login_name
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.submission import Submission
 from roleml.hub.common.untrusted_files import read_beginning, replace_entry
@@ -213,7 +211,7 @@ class SiteRecord(Record):
         run = self.find(id)
         if run.state == "waiting":
             self.require_trust(run)
-            self._add_event("approved", run, by=_login_name())
+            self._add_event("approved", run, by=login_name())
         elif not (run.is_open and run.approved_by):
             raise CommandError(f"run {id} does not wait for an approval; its state is: {run.state}")
         return self.find(id)
@@ -236,7 +234,7 @@ class SiteRecord(Record):
         for run in sorted(waiting, key=lambda each: not each.needs_trust):
             if digest and run.use is not None and run.use.code_digest == digest:
                 if run.needs_trust:
-                    self._add_event("trusted", run, by=_login_name(), code_digest=digest)
+                    self._add_event("trusted", run, by=login_name(), code_digest=digest)
                 return self.find(run.id)
         raise CommandError(
             f"no waiting run has code with the digest {digest}; copy the whole digest from 'roleml runs "
@@ -249,7 +247,7 @@ class SiteRecord(Record):
         stopped = [each for each in runs if each.is_open]
         for run in stopped:
             self._add_event(
-                "declined" if run.state == "waiting" else "stopped", run, by=_login_name(), reason=reason
+                "declined" if run.state == "waiting" else "stopped", run, by=login_name(), reason=reason
             )
         return self.find((stopped or runs)[-1].id)
 
@@ -491,10 +489,3 @@ def _write_or_remove(file: Path, text: str) -> None:
 def _start_id(run: Assignment) -> str:
     """Return a name for one start of a run. The token itself is a secret."""
     return hashlib.sha256(run.token.encode()).hexdigest()[:16]
-
-
-def _login_name() -> str:
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):  # the user of a container may have no name
-        return f"uid {os.getuid()}"
