@@ -26,6 +26,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import numpy as np
+from safetensors.numpy import load_file
 
 from benchmarks.hub.deployed import MODELS, REST_S, ROUNDS
 from benchmarks.hub.deployments import ROLEML_MODEL, SITES, RoleML
@@ -88,8 +89,8 @@ def tutorial_difference(deployment: RoleML) -> float:
                 raise RuntimeError(f"run {number} has {count_sandboxes()} sandboxes")
             deployment.run(*roleml, "watch", number, *login)
             deployment.run(*roleml, "fetch", number, "--output", f"fetched-{number}", *login)
-        with np.load(f"fetched-{number}/model.npz") as arrays:
-            weights.append(np.concatenate([arrays[name].ravel() for name in sorted(arrays)]))
+        arrays = load_file(f"fetched-{number}/model.safetensors")
+        weights.append(np.concatenate([arrays[name].ravel() for name in sorted(arrays)]))
     for name in ("tutorial", *TUTORIAL_SITES):
         deployment.started[name].terminate()
     return float(np.abs(weights[0] - weights[1]).max())

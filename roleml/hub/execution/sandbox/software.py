@@ -107,7 +107,8 @@ def _python_software(import_paths: list[str]) -> Iterator[Path]:
             yield from Path(prefix).glob(pattern)
     for path in map(Path, filter(os.path.isabs, import_paths)):
         installed = list(path.glob("*.dist-info"))
-        if installed or path.is_file() or path.name in ("site-packages", "dist-packages"):
+        is_library = path.name.endswith("-packages") or path.is_relative_to(Path(os.__file__).parent)
+        if is_library or installed or path.is_file():
             yield path
         else:
             yield from modules_in(path)
