@@ -18,6 +18,8 @@ from roleml.shared.accounting.notes import Note
 Address = tuple[str, str]
 #: The process mark of a role that continues from a checkpoint. Other marks are larger, and random.
 RESTORED = 1
+#: The remark on the refusal of a call before its role's start. The error is the same as for a role that ends.
+NOT_STARTED = "not started"
 
 
 class Kind(Enum):

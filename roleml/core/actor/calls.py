@@ -34,7 +34,7 @@ from roleml.core.role.naming import to_standardized_name
 from roleml.core.role.types import Message, MessageHandler, TaskInvocation, as_message
 from roleml.core.status import ExecutionTicket, Status, StatusControl, StatusError
 from roleml.messaging.cancellation import current_cancellation
-from roleml.messaging.envelope import RESTORED, Address, Kind, remark_of, with_remark
+from roleml.messaging.envelope import NOT_STARTED, RESTORED, Address, Kind, remark_of, with_remark
 from roleml.messaging.mailbox import Mailbox
 from roleml.messaging.observers import owner_of
 from roleml.messaging.requests import Pending
@@ -48,8 +48,6 @@ T = TypeVar("T")
 
 #: the request for the parameters of a channel
 PARAMETERS = "parameters"
-#: The remark on the refusal of a call before its role's start. The error is the same as for a role that ends.
-NOT_STARTED = "not started"
 _SEPARATE = "ask it through a ClientPool, or remove 'asks_only_pools' from the calling role"
 
 logger = logging.getLogger("roleml.managers.task")

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from roleml.messaging.envelope import Address
+from roleml.messaging.envelope import NOT_STARTED, Address, Envelope
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.headers import FOLLOWS
 from roleml.messaging.rabbitmq.publisher import Outgoing
@@ -94,11 +94,13 @@ class EarlyRequests:
         ledger: Ledger,
         connection: Connection,
         deliver: Callable[[Incoming], None],
+        fail: Callable[[Envelope, str, str], None],
         has_held_up_task: Callable[[Roles], bool],
     ) -> None:
         self._ledger = ledger
         self._connection = connection
         self._deliver = deliver
+        self._fail = fail
         self._has_held_up_task = has_held_up_task
         self.waiting: dict[Roles, deque[Incoming]] = {}
         #: role with tasks -> the consumer tag of their queue, or None before it receives them
@@ -149,20 +151,31 @@ class EarlyRequests:
     def _advance(self, roles: Roles) -> None:
         requests = self.waiting[roles]
         while requests and not self._is_early(requests[0], roles):
-            self._deliver(requests.popleft())
+            request = requests.popleft()
+            if self._lacks_task(request) and self._consumer_tags[request.envelope.target[1]] is None:
+                # Once delivered, it would run ahead of the task if the role has just started.
+                text = f"{'/'.join(request.envelope.target)} is not open: it has not started yet"
+                self._fail(request.envelope, text, NOT_STARTED)
+            else:
+                self._deliver(request)
         if not requests:
             del self.waiting[roles], self._silent_since_s[roles]
 
     def _is_early(self, request: Incoming, roles: Roles) -> bool:
-        (caller, _), (_, role) = roles
-        task_id = request.headers.get(FOLLOWS)
-        if not isinstance(task_id, str):
-            return False
-        if role in self._consumer_tags and not self._ledger.has_arrived((caller, task_id)):
+        if self._lacks_task(request):
+            _, (_, role) = roles
             limit_s = CHECK_S if self._consumer_tags[role] is None else SILENCE_S
             if time.monotonic() - self._silent_since_s[roles] < limit_s:
                 return True
-        return self._has_held_up_task(roles)
+        return isinstance(request.headers.get(FOLLOWS), str) and self._has_held_up_task(roles)
+
+    def _lacks_task(self, request: Incoming) -> bool:
+        """Return True if a request follows a task that its role has yet to receive."""
+        (caller, _), (_, role) = request.envelope.source, request.envelope.target
+        task_id = request.headers.get(FOLLOWS)
+        if not isinstance(task_id, str) or role not in self._consumer_tags:
+            return False
+        return not self._ledger.has_arrived((caller, task_id))
 
     def _set_timer(self) -> None:
         if self.waiting and not self._has_timer:

@@ -78,7 +78,9 @@ class Inbound:
             trials,
             callers_repeat_tasks=callers_repeat_tasks,
         )
-        self.early_requests = EarlyRequests(ledger, connection, self.handover.deliver, self.tasks.holds_up)
+        self.early_requests = EarlyRequests(
+            ledger, connection, self.handover.deliver, outbound.fail, self.tasks.holds_up
+        )
         self.tasks.on_started = self.early_requests.advance
         self.lost_requests = LostRequests(ledger, outbound, connection, self.early_requests)
         self.orphans = Orphans(self._chunks, process_chunks, ledger, outbound, connection)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from roleml.messaging.codec import Codec
-from roleml.messaging.envelope import Envelope, Kind
+from roleml.messaging.envelope import NOT_STARTED, Envelope, Kind
 from roleml.messaging.rabbitmq import call_order
 from tests.messaging.rabbitmq.place import Place
 
@@ -97,7 +97,7 @@ def test_a_request_waits_for_a_task_behind_a_trial(bob: Place) -> None:
 
 
 @pytest.mark.parametrize("opens", [True, False])
-def test_a_request_waits_briefly_for_a_role_that_is_starting(
+def test_a_request_waits_briefly_for_a_role_that_is_starting_and_never_runs_ahead(
     opens: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(call_order, "CHECK_S", 1000.0)
@@ -110,4 +110,6 @@ def test_a_request_waits_briefly_for_a_role_that_is_starting(
     monkeypatch.setattr(call_order, "CHECK_S", 0.0)
     bob.wait()
     bob.receive(TASK, consumer="tasks")
-    assert bob.ids == (["task", "service"] if opens else ["service", "task"])
+    assert bob.ids == (["task", "service"] if opens else ["task"])
+    refusals = [(each.envelope.id, each.envelope.key) for each in bob.sent if each.envelope]
+    assert refusals == ([] if opens else [("service", NOT_STARTED)])
