@@ -275,8 +275,9 @@ class Events:
             while_away = self._missed_while_away(name, sequence, receipt)
             was_dropped = receipt.earlier_inlet == inlet.number
             had_outage = has_reconnected or was_dropped or inlet.position.is_in_doubt
+            unsent = receipt.gap.number if was_dropped else 0
             gap = inlet.position.accept(
-                receipt.stream, sequence, last_before, while_away, had_outage=had_outage
+                receipt.stream, sequence, last_before, while_away, had_outage=had_outage, unsent=unsent
             )
             self._mark(inlet)
             self.losses.report(inlet, gap)

@@ -102,8 +102,8 @@ class Position:
         self._expected = 0
         #: true if the broker has left out events since the last report, or if they were missed
         self._has_skipped = False
-        #: true if such a skip has been reported since the last outage began
-        self._has_reported_skip = False
+        #: the number of the event at which such a skip was reported since the last outage began, or 0
+        self._skip_reported_at = 0
         #: the number of the latest event; events may overtake the answer to a subscription
         self._newest = 0
 
@@ -130,15 +130,15 @@ class Position:
             if not self.is_filtered:
                 return Gap(missing)
             self._has_skipped = True
-            if not self._is_in_doubt or self._has_reported_skip:
+            if not self._is_in_doubt or self._skip_reported_at:
                 return None
-            self._has_reported_skip = True
+            self._skip_reported_at = sequence
             return POSSIBLE_GAP
 
     def begin_outage(self) -> None:
         """Record that this actor has just lost its connection. Earlier skips were the filter's."""
         with self._lock:
-            self._has_skipped = self._has_reported_skip = False
+            self._has_skipped, self._skip_reported_at = False, 0
         self.doubt()
 
     def doubt(self) -> None:
@@ -156,7 +156,14 @@ class Position:
             return was_accepted and self._is_in_doubt
 
     def accept(
-        self, stream: int, emitted: int, last_before: int, while_away: Gap, *, had_outage: bool = False
+        self,
+        stream: int,
+        emitted: int,
+        last_before: int,
+        while_away: Gap,
+        *,
+        had_outage: bool = False,
+        unsent: int = 0,
     ) -> Gap:
         """Record that a stream has accepted the subscription after `emitted` events. Return the missed ones.
 
@@ -164,13 +171,15 @@ class Position:
             last_before: the value of `last` when the request was sent.
             while_away: the events that this actor has missed before its process began.
             had_outage: True if this actor was disconnected, or if the source has counted it as lost.
+            unsent: the number of the latest events that the source has not sent, since it counted this actor
+                as lost.
         """
         with self._lock:
             was_in_doubt, self._is_in_doubt = self._is_in_doubt, False
             # All streams of an earlier release have the number 0.
             is_same_stream = stream == self.stream and (stream != 0 or emitted >= last_before)
             if self._is_accepted and is_same_stream:
-                return self._resume_at(emitted) if was_in_doubt or had_outage else Gap()
+                return self._resume_at(emitted, unsent) if was_in_doubt or had_outage else Gap()
             was_in_doubt |= self._expected > self.last
             self._expected = 0
             if self._is_accepted:  # the binding has outlived a killed source, so some may have arrived
@@ -185,14 +194,16 @@ class Position:
             self.last = emitted if is_newest_of_old_stream else max(emitted, self._newest)
             self.stream = stream
             self._is_accepted = True
-            self._has_skipped = self._has_reported_skip = False
+            self._has_skipped, self._skip_reported_at = False, 0
             return gap
 
-    def _resume_at(self, emitted: int) -> Gap:
+    def _resume_at(self, emitted: int, unsent: int) -> Gap:
         """Expect the events of an outage. With a filter, any skipped number may be a missed event."""
         self._expected = emitted
-        has_unreported_skip = self._has_skipped and not self._has_reported_skip
-        self._has_skipped = self._has_reported_skip = False
+        # A report that came before the unsent events does not cover them.
+        last_sent = emitted - unsent if unsent else 0
+        has_unreported_skip = self._has_skipped and self._skip_reported_at <= last_sent
+        self._has_skipped, self._skip_reported_at = False, 0
         if not self.is_filtered or (emitted <= self.last and not has_unreported_skip):
             return Gap()
         self.last = max(self.last, emitted)

@@ -96,6 +96,19 @@ def test_an_outage_under_a_filter_is_reported_at_the_first_skipped_number(
     assert position.arrive(20) is None
 
 
+@pytest.mark.parametrize(("arrivals", "gap"), [([3, 11], POSSIBLE_GAP), ([11], Gap())])
+def test_events_that_a_source_has_not_sent_are_reported_after_an_earlier_skip(
+    arrivals: list[int], gap: Gap
+) -> None:
+    """The source has left out the events 5 to 10, and event 11 has overtaken its answer."""
+    position = Position()
+    position.is_filtered = True
+    position.accept(1, 0, 0, Gap())
+    position.begin_outage()
+    assert [*map(position.arrive, arrivals)].count(POSSIBLE_GAP) == 1
+    assert position.accept(1, 10, 3, Gap(), had_outage=True, unsent=6) == gap
+
+
 def test_a_channel_has_one_inlet_and_a_later_one_has_a_higher_number() -> None:
     inlets = Inlets(threading.Lock())
     (done, _), (begun, _) = inlets.add(subscription()), inlets.add(subscription(origin=BEGUN))
