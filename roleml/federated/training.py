@@ -229,10 +229,11 @@ def _run_experiment(
         if front_end.interruption_hint:
             print(front_end.interruption_hint, file=sys.stderr)  # noqa: T201  # for people, unlike the log
         raise error.with_traceback(None) from None  # its frames only show this thread waiting
-    front_end.say(overview.summary(outcome))
     if quiet:
         for caveat in overview.new_caveats(outcome):
             logger.warning("%s", caveat)
+    else:
+        front_end.say(overview.summary(outcome))
     return overview, outcome
 
 

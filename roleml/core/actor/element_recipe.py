@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import logging
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
@@ -18,6 +19,18 @@ from roleml.shared.replacing import replacing
 from roleml.shared.types import is_instance, is_subclass, type_name
 
 logger = logging.getLogger("roleml.managers.element")
+
+
+class ShortcutConstructor(ABC):
+    """A constructor that can tell when it needs no global random generator. Seeding these takes time."""
+
+    @abstractmethod
+    def __call__(self, **arguments: Any) -> Any:
+        """Return a new object."""
+
+    @abstractmethod
+    def construct_without_generators(self, arguments: Mapping[str, Any]) -> Any:
+        """Return the same as a call, or None if that might draw a number from a global generator."""
 
 
 @dataclass(frozen=True)
@@ -78,8 +91,14 @@ class Recipe:
     def construct(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], number: int) -> Any:
         """Return a new object that is not initialised. Given arguments replace all configured ones."""
         constructor = self.require_constructor()
-        with noted(f"this constructed the element {self.name}"), self._seeded(str(number)):
-            made = constructor(*args, **(kwargs if args or kwargs else self.options.constructor_args))
+        arguments = kwargs if args or kwargs else self.options.constructor_args
+        made = None
+        with noted(f"this constructed the element {self.name}"):
+            if isinstance(constructor, ShortcutConstructor) and not args:
+                made = constructor.construct_without_generators(arguments)
+            if made is None:
+                with self._seeded(str(number)):
+                    made = constructor(*args, **arguments)
         if made is None:
             raise RuntimeError(f"the constructor of element {self.name} returned None instead of an object")
         return self.checked(made, "the constructed object")

@@ -250,6 +250,12 @@ class ElementImplementation:
         """True if there is an object, or a way to read or construct one."""
         return self.impl is not None or self.reads_source or self.constructor is not None or self.narrowed
 
+    def with_arguments(self, constructor_args: Mapping[str, Any]) -> ElementImplementation:
+        """Return a copy with other arguments. This is quicker than `replace`."""
+        duplicate = object.__new__(type(self))
+        vars(duplicate).update(vars(self), constructor_args=constructor_args)
+        return duplicate
+
     def with_defaults(self, declaration: Element[Any]) -> ElementImplementation:
         """Return a copy in which each unset option `x` has the value `default_x` of the declaration.
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import itertools
 import operator
 import random
@@ -11,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from typing import Any
 
+from roleml.shared.collections.nested import deep_copy_of_plain
 from roleml.shared.limits import LIMITS, check_limit
 
 #: Returns the value of a template for the next actor on each call.
@@ -110,7 +110,7 @@ def detect_templates(
 
 def apply_templates(item: Any, producers: Mapping[tuple[Any, ...], Producer]) -> Any:
     """Return a copy of ``item`` in which each template is replaced by its next value."""
-    result = copy.deepcopy(item)
+    result = deep_copy_of_plain(item)
     for path, produce in producers.items():
         if not path:
             result = produce()

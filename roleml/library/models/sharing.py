@@ -41,6 +41,12 @@ class Shared(Protocol):
         New weights do not count. After any other change, the next client must not use this model.
         """
 
+    def prepare_restoring(self) -> bool:
+        """Make `restore` possible after the next task, or return False. Only the first call takes time."""
+
+    def restore(self) -> None:
+        """Undo a task as far as the model's `load_state_dict` does. The weights are those of any client."""
+
     def is_part_of(self, value: Any) -> bool:
         """Tell whether `value` may hold a reference to this model's layers or weights."""
 
@@ -84,6 +90,13 @@ class _SharedMLP:
     def leave(self) -> tuple[bytes, bool]:
         """End a client's task. Return `b""` (no layer modes), and whether an attribute has changed."""
         return b"", self._snapshot_attributes() != self.fingerprint
+
+    def prepare_restoring(self) -> bool:
+        """Return False: a test saves and restores these few weights itself."""
+        return False
+
+    def restore(self) -> None:
+        """Do nothing, since `prepare_restoring` returns False."""
 
     def is_part_of(self, value: Any) -> bool:
         """Return True: any value of a user's algorithm is assumed to hold a reference to this model."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Collection, Iterator, Mapping
-from functools import partial
+from functools import cached_property, partial
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -113,7 +113,10 @@ class ImagePredictions:
         self._tallies: list[dict[str, Array]] = []
         self.shapes: set[tuple[int, ...]] = set()
         self._folds = [Tally(["r2"]) for _ in range(_PIXEL_FOLDS)] if "r2" in scores else []
-        self._random = np.random.default_rng(0)
+
+    @cached_property
+    def _random(self) -> np.random.Generator:
+        return np.random.default_rng(0)
 
     @property
     def samples(self) -> int:

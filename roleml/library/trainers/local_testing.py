@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.actor.actor import is_simulated
@@ -18,6 +19,8 @@ from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
 from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.local_training import ParamLoader
+
+_is_restored_later: ContextVar[bool] = ContextVar("roleml_restored_later", default=False)
 
 
 class LocalTester:
@@ -62,7 +65,7 @@ class LocalTester:
             yield
             return
         model = self._get_model()
-        with restoring_model(model):
+        with nullcontext() if personal is None and _is_restored_later.get() else restoring_model(model):
             if personal is None:
                 self._loader.load(model, update)
             else:
@@ -100,6 +103,16 @@ class LocalTester:
         if samples:
             answer.update(data_size=samples, metrics=metrics)
         return answer, metrics
+
+
+@contextmanager
+def without_restoring() -> Iterator[None]:
+    """Let tests leave a server's parameters in their model, since the caller restores it if necessary."""
+    token = _is_restored_later.set(True)
+    try:
+        yield
+    finally:
+        _is_restored_later.reset(token)
 
 
 @contextmanager

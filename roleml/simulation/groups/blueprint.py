@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -13,6 +14,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.logs import warn_once
 from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.naming import to_standardized_name
+from roleml.shared.collections.nested import are_equal_plain_values
 
 logger = logging.getLogger("roleml.simulation")
 
@@ -40,7 +42,10 @@ class Blueprint:
             self.callers = Callers(builder.callers)
         #: the names of the elements that do not simply have the defaults of the role class
         self.configured_elements = frozenset(builder.impls)
-        self._implementations = complete_implementations(builder)
+        self._implementations = {
+            name: _with_shared_reading(implementation)
+            for name, implementation in complete_implementations(builder).items()
+        }
         self._outline = _without_argument_values(spec)
         # Parsing copies the objects of a preset, and makes a constructor that is given by its type.
         has_preset = RoleBuilder.find_element_preset(self.role_class) is not None
@@ -58,9 +63,7 @@ class Blueprint:
             for key, element in _element_specs(spec).items():
                 if element.get(_ARGUMENTS):
                     name = to_standardized_name(key)
-                    implementations[name] = replace(
-                        implementations[name], constructor_args=element[_ARGUMENTS]
-                    )
+                    implementations[name] = implementations[name].with_arguments(element[_ARGUMENTS])
         return implementations
 
 
@@ -75,21 +78,14 @@ def complete_implementations(builder: RoleBuilder) -> dict[str, ElementImplement
     return implementations
 
 
-def are_equal_plain_values(first: Any, second: Any) -> bool:
-    """Compare strings, numbers, and lists and mappings of them. Any other object equals only itself."""
-    if first is second:
-        return True
-    if type(first) is not type(second):
-        return False
-    if type(first) in (str, int, float):
-        return bool(first == second)
-    if isinstance(first, list | tuple):
-        return len(first) == len(second) and all(map(are_equal_plain_values, first, second))
-    if isinstance(first, Mapping):
-        return list(first) == list(second) and all(
-            map(are_equal_plain_values, first.values(), second.values())
-        )
-    return False
+def _with_shared_reading(implementation: ElementImplementation) -> ElementImplementation:
+    """Let the clients of a blueprint read and check their data once, if they use the constructor `data`."""
+    data_module = sys.modules.get("roleml.library.data.data")
+    if data_module is None or implementation.constructor is not data_module.batches:
+        return implementation
+    from roleml.library.data.client_batches import ClientBatches  # needs NumPy
+
+    return replace(implementation, constructor=ClientBatches())
 
 
 def _element_specs(spec: Any) -> dict[str, Mapping[str, Any]]:

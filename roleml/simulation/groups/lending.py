@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.actor.elements import ElementInstance
@@ -16,7 +17,8 @@ from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.library.declarations import declared
-from roleml.simulation.groups.blueprint import are_equal_plain_values
+from roleml.library.trainers.local_testing import without_restoring
+from roleml.shared.collections.nested import are_equal_plain_values
 from roleml.simulation.groups.workload import Workload
 
 if TYPE_CHECKING:
@@ -129,10 +131,13 @@ class Borrower:
         self._returned_names: frozenset[str] = frozenset()
         self._layer_modes: bytes | None = None
 
-    def run_with_model(self, message: Message, task: Callable[[bool], Any]) -> Any:
+    def run_with_model(self, message: Message, task: Callable[[bool], Any], *, is_test: bool = False) -> Any:
         """Return the result of a task for this message.
 
         The task gets True if the message has weights, and the model is the lender's, which only reads them.
+
+        With `is_test`, the task would save the model, test the message's weights, and restore the model. A
+        borrowed model needs that only if the client keeps it, so this method restores it where possible.
         """
         names = sent_weight_names(message)
         if self.owns_model:
@@ -146,11 +151,16 @@ class Borrower:
             return self._run_without_borrowing(names, task)
         shared.enter(self._layer_modes)
         answer = None
+        is_restored_here = False
         try:
-            answer = task(True)
+            is_restored_here = is_test and shared.prepare_restoring()
+            with without_restoring() if is_restored_here else nullcontext():
+                answer = task(True)
         finally:
-            self._layer_modes, has_other_changes = shared.leave()
-            self.owns_model = has_other_changes or self._may_algorithm_refer_to(shared, answer)
+            self.owns_model = self._end_task(shared, answer)
+            if self.owns_model and is_restored_here:
+                shared.restore()
+                self.owns_model = self._end_task(shared, answer)
             self._has_kept_borrowed = self.owns_model
             if not self.owns_model:
                 self._workload.elements["model"].swap(None)
@@ -171,6 +181,11 @@ class Borrower:
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self._returned_names = frozenset(state_dict["names"])
         self._layer_modes = state_dict["modes"]
+
+    def _end_task(self, shared: Shared, answer: Any) -> bool:
+        """Record the modes of the layers after a task. Return True if the client must keep the model."""
+        self._layer_modes, has_other_changes = shared.leave()
+        return has_other_changes or self._may_algorithm_refer_to(shared, answer)
 
     def _may_algorithm_refer_to(self, shared: Shared, answer: Any) -> bool:
         """Return True if the client's algorithm may have kept a part of a model, or put it into `answer`."""

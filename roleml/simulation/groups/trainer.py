@@ -15,7 +15,7 @@ from roleml.core.role.types import Message
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.executors import shared_pool
 from roleml.simulation.groups.loops import ClientLoops
-from roleml.simulation.groups.preparation import prepare_new_clients
+from roleml.simulation.groups.preparation import PreparationOfTests, prepare_new_clients
 from roleml.simulation.groups.replies import ReplyWriter
 from roleml.simulation.groups.reports import client_report
 from roleml.simulation.groups.roster import Configs, Roster
@@ -120,6 +120,8 @@ class GroupTrainer(Role):
         run: Callable[[ClientTask], tuple[Any, int]] = self._run_task
         if self._stack_trainer is not None and channel == "train2":
             run = partial(self._stack_trainer.run_task, self._stack_trainer.divide(tasks))
+        elif channel == "evaluate":
+            run = partial(self._run_test, PreparationOfTests(self.roster, tasks))
         writer = ReplyWriter(sum_by_client, self.states, self.roster)
         self._open_calls[call] = (ClientLoops(tasks, run, writer.shrink_answer), writer)
         return self._next_reply(call)
@@ -132,6 +134,10 @@ class GroupTrainer(Role):
 
     def _run_task(self, task: ClientTask) -> tuple[Any, int]:
         return run_task(self.roster.get_or_create(task.target.actor_name), task, self._mark_busy)
+
+    def _run_test(self, preparation: PreparationOfTests, task: ClientTask) -> tuple[Any, int]:
+        preparation.prepare_row(task)
+        return self._run_task(task)
 
     def _next_reply(self, call: str) -> dict[str, Any]:
         """Wait for the next reply to an open call. Forget the call after its last reply."""

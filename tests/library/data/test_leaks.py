@@ -76,6 +76,18 @@ def test_copies_in_two_parts_are_counted(source):
     assert re.match(f"{share:.0%} of the .* are copies", data.leaks[0])
 
 
+@pytest.mark.parametrize("differing", [0, 1, 2, 399])
+def test_wide_rows_are_copies_only_if_all_their_columns_are_equal(differing):
+    x = np.random.default_rng(0).standard_normal((600, 400), np.float32)
+    x[300:] = x[:300]
+    x[400:, differing] += 1
+    data = read((x, np.arange(600) % 2))
+    train = data.indices("train")
+    trained = {row.tobytes() for row in x[train]}
+    share = np.mean([row.tobytes() in trained for row in np.delete(x, train, axis=0)])
+    assert re.match(f"{share:.0%} of the .* are copies", data.leaks[-1])
+
+
 def test_copies_of_texts_are_counted():
     rows = pd.DataFrame({"text": [f"the text number {at % 300}" for at in range(600)], "label": ROWS.label})
     assert "texts for testing and validation are copies" in only_note(rows, text="text")

@@ -132,7 +132,8 @@ class Source:
 
     def read_pairs(self, share: Selection, positions: Sequence[int] | Array) -> tuple[Array, Array]:
         """Return the inputs at these positions, before transforms, and their encoded labels."""
-        return share.take_inputs(share.indices[positions]), share.y[positions]
+        rows = np.asarray(positions) if len(positions) else np.empty(0, int)  # converted once, not twice
+        return share.take_inputs(share.indices[rows]), share.y[rows]
 
     def read_labels(self, indices: Array, encode: Callable[[Array], Array]) -> Array:
         """Return the whole labels of these samples. `encode` preprocesses labels."""

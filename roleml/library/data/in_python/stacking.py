@@ -37,6 +37,8 @@ def gather(bounds: Sequence[int], indices: Array, read: ReadObject) -> list[Arra
 
 
 def _gather_all(bounds: Sequence[int], indices: Array, read: ReadObject) -> list[Array]:
+    if len(bounds) == 2 and len(indices):  # one object
+        return list(read(0, indices))
     wanted = indices.tolist()  # for the few indices of a batch, Python is faster than NumPy
     first = bisect_right(bounds, min(wanted, default=0)) - 1
     if wanted and max(wanted) < bounds[first + 1]:

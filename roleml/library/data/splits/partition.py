@@ -9,6 +9,7 @@ the same parts on every machine and with every NumPy version: the generator is M
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import Any, SupportsIndex
 
 import numpy as np
@@ -92,12 +93,14 @@ def split_alike(labels: Any, others: Sequence[Any], *, seed: int = 0) -> list[In
     labels = _require_class_labels(labels)
     others = [_require_class_labels(other) for other in others]
     _check_parts(len(labels), len(others))
+    owners = np.repeat(np.arange(len(others)), list(map(len, others)))
+    reference = np.concatenate([other for other in others if len(other)] or [labels[:0]])
 
     def proportions_of(label: Any) -> npt.NDArray[np.float64]:
         """Return each client's fraction of a label in the reference dataset, or equal fractions if it is
         absent.
         """
-        counts = np.array([np.count_nonzero(other == label) for other in others])
+        counts = np.bincount(owners[reference == label], minlength=len(others))
         if counts.any():
             return np.asarray(counts / counts.sum())
         return np.full(len(counts), 1 / len(counts))
@@ -150,13 +153,17 @@ def _split_labels(
 
     `proportions_of(label)` gives the clients' fractions. An empty client gets one sample of the largest.
     """
-    owned: list[list[Indices]] = [[] for _ in range(parts)]
+    members_by_label = []
+    owners_by_label = []
     for label in np.unique(labels):
         members = generator.permutation(np.flatnonzero(labels == label))
         cuts = np.round(np.cumsum(proportions_of(label))[:-1] * len(members)).astype(np.int64)
-        for client_pieces, piece in zip(owned, np.split(members, cuts), strict=True):
-            client_pieces.append(piece)
-    split = [np.concatenate(client_pieces) for client_pieces in owned]
+        members_by_label.append(members)
+        owners_by_label.append(np.searchsorted(cuts, np.arange(len(members)), side="right"))
+    owners = np.concatenate(owners_by_label)
+    by_owner = np.concatenate(members_by_label)[np.argsort(owners, kind="stable")]
+    bounds = [0, *np.cumsum(np.bincount(owners, minlength=parts)).tolist()]
+    split = [by_owner[begin:end] for begin, end in pairwise(bounds)]
     for number, part in enumerate(split):
         if not len(part):
             largest = max(range(parts), key=lambda i: len(split[i]))

@@ -28,6 +28,8 @@ _BLOCK_CELLS = 200_000
 _MAX_CELLS = 200_000_000
 #: the columns that are compared first
 _FIRST_COMPARED_COLUMNS = 3
+#: Of wide rows, about this many columns are hashed. The others are hashed only if these columns are equal.
+_SAMPLED_COLUMNS = 32
 #: the samples whose content is in a checksum
 _CHECKSUM_SAMPLES = 500
 
@@ -71,8 +73,7 @@ def duplicate_fraction(source: Source, y: Array, train: Array, held_out: Array) 
                 return 0
         elif count_duplicates(hash_cells(few_columns).sum(axis=1)[rows]) < min_duplicates:
             return 0
-        row_blocks = blocks(rows, max(1, _BLOCK_CELLS // width))
-        keys = np.concatenate([hash_cells(source.flat_inputs(block)).sum(axis=1) for block in row_blocks])
+        keys = _row_keys(source, rows, len(train), width)
         if y.ndim <= 2:
             labels = hash_cells(y[rows].reshape(len(rows), -1), 1).sum(axis=1)
         else:
@@ -112,6 +113,27 @@ def hash_cells(cells: Array, seed: int = 0) -> Array:
         bits ^= bits >> np.uint64(31)
         bits *= np.uint64(factor)
     return np.asarray(bits ^ bits >> np.uint64(31))
+
+
+def _row_keys(source: Source, rows: Array, train_count: int, width: int) -> Array:
+    """Return an integer per row that is equal for a training row and a held-out row with the same inputs.
+
+    The first `train_count` of the `rows` are for training. Each has `width` inputs.
+    """
+
+    def hash_rows(chosen: Array, step: int) -> Array:
+        row_blocks = blocks(chosen, max(1, _BLOCK_CELLS // width))
+        return np.concatenate(
+            [hash_cells(source.flat_inputs(block)[:, ::step]).sum(axis=1) for block in row_blocks]
+        )
+
+    if width < 4 * _SAMPLED_COLUMNS:
+        return hash_rows(rows, 1)
+    keys = hash_rows(rows, width // _SAMPLED_COLUMNS | 1)  # an odd step seldom stays at an image's border
+    may_be_copy = np.isin(keys, np.intersect1d(keys[:train_count], keys[train_count:]))
+    if may_be_copy.any():
+        keys[may_be_copy] = hash_rows(rows[may_be_copy], 1)
+    return keys
 
 
 def _shuffled_row_hashes(source: Source, rows: Array, width: int) -> Array:

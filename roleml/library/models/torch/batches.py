@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import operator
 from collections.abc import Sequence
 from typing import Any
 
@@ -38,6 +39,8 @@ ELEMENTWISE_LOSSES = frozenset(
 )
 #: The output from which on a sample belongs to the second of two classes.
 THRESHOLDS = {nn.BCELoss: 0.5, nn.BCEWithLogitsLoss: 0.0}
+#: Up to this number of labels, lists are quicker than operations of torch.
+_MOST_LISTED_LABELS = 256
 
 
 def as_batch(
@@ -213,11 +216,12 @@ class MeanLoss:
 
     def sums(self) -> tuple[float, float]:
         """Return the weighted sum of the losses, and the sum of the weights."""
-        losses = read_numbers([loss for loss, _ in self._unread])
-        weights = read_numbers([weight for _, weight in self._unread])
-        self._unread.clear()
-        for loss, weight in zip(losses, weights, strict=True):
-            self._count(loss, weight)
+        if self._unread:
+            losses = read_numbers([loss for loss, _ in self._unread])
+            weights = read_numbers([weight for _, weight in self._unread])
+            self._unread.clear()
+            for loss, weight in zip(losses, weights, strict=True):
+                self._count(loss, weight)
         return self._sum, self._weight
 
     def metrics(self) -> dict[str, float]:
@@ -245,8 +249,13 @@ def count_correct(criterion: nn.Module, outputs: Any, y: torch.Tensor) -> tuple[
         return 0, 0
     if y.shape != (*outputs.shape[:1], *outputs.shape[2:]):
         return 0, 0
-    counted = y != getattr(criterion, "ignore_index", -100)
+    ignored = getattr(criterion, "ignore_index", -100)
     predicted = outputs.max(dim=1).indices  # for masks, `argmax` is many times slower
+    if y.dtype == torch.int64 and y.is_cpu and y.dim() == 1 and y.shape[0] <= _MOST_LISTED_LABELS:
+        labels = y.tolist()
+        if ignored not in labels:
+            return sum(map(operator.eq, predicted.tolist(), labels)), len(labels)
+    counted = y != ignored
     return int(((predicted == y) & counted).sum().item()), int(counted.sum().item())
 
 

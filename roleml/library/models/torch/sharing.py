@@ -17,8 +17,9 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
-from roleml.library.declarations import declared
+from roleml.library.declarations import declared, may_be_edited
 from roleml.library.models.own_code import OwnCode
+from roleml.library.models.parameters import size_of
 from roleml.library.models.torch.aliases import aliased_ids
 from roleml.library.models.torch.base import SimpleTorchModel
 from roleml.library.models.torch.copy_on_write import unmap_shared_pages
@@ -29,6 +30,8 @@ from roleml.shared.referents import contents_of, referents_of
 
 #: The types of the tables in which a layer or an optimiser keeps its hooks.
 _TABLES = (dict, set)
+#: No copy of a larger model is kept for `restore`.
+_MOST_RESTORED_BYTES = 1_000_000
 
 
 class SharedModel:
@@ -53,6 +56,8 @@ class SharedModel:
         #: the objects by which code can tell this model from another one
         self._parts = [model, model.optimizer, *self._layers.values(), *self._weights.values()]
         self._references: list[int] = []
+        self._saved_state: Mapping[str, Any] | None = None
+        self._state_bytes = size_of(state)
 
     @staticmethod
     def of(model: Any, names: Collection[str]) -> SharedModel | None:
@@ -104,6 +109,23 @@ class SharedModel:
         counts = zip(self._count_references(), self._references, strict=True)
         has_new_reference = any(now > before for now, before in counts)
         return self._training_flags(), has_new_reference or self._take_fingerprint() != self.fingerprint
+
+    def prepare_restoring(self) -> bool:
+        """Save the model's state once. Return False for a large model, and for a user's own class.
+
+        One state serves all clients, since a model is lent only while its fingerprint is the same.
+        """
+        if self._saved_state is None:
+            if self._state_bytes > _MOST_RESTORED_BYTES or may_be_edited(type(self.model)):
+                return False
+            self._saved_state = self.model.state_dict()
+        return True
+
+    def restore(self) -> None:
+        """Load the state that `prepare_restoring` has saved."""
+        assert self._saved_state is not None
+        self.model.load_state_dict(self._saved_state)
+        self._saved_state = None  # the model may refer to its parts
 
     def is_part_of(self, value: Any) -> bool:
         """Tell whether a value may refer to a layer of this model, or to the memory of its weights."""
