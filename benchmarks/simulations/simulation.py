@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks.rows import Row, at_most, report, write
+from benchmarks.simulations import many_clients
 
 Measured = dict[str, float]
 #: the figures of a run, with their names and units
@@ -64,6 +65,7 @@ LOGISTIC = (
     Comparison(ROLEML, PFL, "seconds"),
     MEMORY,
     Comparison(STACKED, PFL, "seconds"),
+    Comparison(SHORT, PFL, "seconds", 1.6),
     Comparison(SHORT, ROLEML, "seconds", 1.15),
     Comparison(SHORT, RECORDED, "seconds"),
     Comparison(ROLEML, LOOP, "seconds"),
@@ -160,6 +162,7 @@ def main() -> None:
     rows = [
         *compare("logistic", logistic, LOGISTIC, turns),
         *compare("two layers", logistic | {"model": "mlp", "rounds": logistic["rounds"] // 2}, MLP, turns),
+        *many_clients.all_rows(turns, quick=quick),
         *many(quick=quick),
         asynchronous(quick=quick),
     ]
