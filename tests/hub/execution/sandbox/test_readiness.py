@@ -136,6 +136,7 @@ def test_the_owner_is_told_to_compile_a_package_without_bytecode(tmp_path, monke
     (tmp_path / "large").mkdir()
     (tmp_path / "large/__init__.py").touch()
     monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "pycache_prefix", None)
     assert advice_on_bytecode(["absent", "large"]).endswith(f"-m compileall -q {tmp_path}")
     compileall.compile_dir(tmp_path, quiet=1)
     assert advice_on_bytecode(["absent", "large"]) == ""

@@ -293,6 +293,20 @@ def test_a_signal_reaches_the_process_and_its_orphans_end_with_it(site):
         assert (process.stdout.read(), process.wait()) == ("", signal.SIGUSR1)  # the orphan has that pipe too
 
 
+def test_a_site_keeps_its_own_scores(site):
+    file = site.own / "scores/run-1.json"
+    site.keys["environment"] = {"PYTHONPATH": str(ROOT)}
+    code = """if True:
+        import pathlib, sys
+        from roleml.shared.replacing import replace_text
+        replace_text(pathlib.Path(sys.argv[1]), '{"loss": 1}')
+        print(0)
+    """
+    site.run(code, file)
+    site.sandbox.close()
+    assert file.read_text() == '{"loss": 1}'
+
+
 def test_a_restarted_site_takes_back_what_a_run_has_left(site):
     code = """if True:
         import os, sys
