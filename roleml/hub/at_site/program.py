@@ -55,8 +55,6 @@ FIRST_PAUSE_S = 0.25
 LONGEST_PAUSE_S = 5.0
 #: An editor may remove or empty a file for this long while it saves.
 SAVING_S = 1.0
-#: A machine gives up after refusals of its login for this time. A restored broker may lack its users.
-LONGEST_REFUSAL_S = 86400.0
 _EMPTY = "it has no keys; to use all defaults, write {}"
 
 
@@ -243,7 +241,8 @@ def stand_by(
         try:
             with present_while(actor.is_connected, ready_file):
                 while not failed.is_set():
-                    if mailbox_of(actor).transport.login_refused_s > LONGEST_REFUSAL_S:
+                    # Only a deleted user ends it, since a restored broker may lack its users for days.
+                    if math.isinf(mailbox_of(actor).transport.login_refused_s):
                         login_ended.set()
                         break
                     parts.login.is_connected = actor.is_connected()

@@ -188,7 +188,8 @@ class HubClient(Role):
                 raise
             raise CommandError(
                 f"the broker has ended the login of {owner_of(self.profile.name)}: the hub's operator has "
-                "removed this user, or changed the password. Ask for a new invitation"
+                "removed this user, or changed the password. Ask for a new invitation, unless the broker "
+                "is just being restored"
             ) from error
 
     def _send_order(self, channel: str, **args: Any) -> int | None:

@@ -118,9 +118,12 @@ class Connection:
         self._ioloop: Any = None
         self._timers: set[Timer] = set()
         self.blocked: str | None = None
-        #: see `Transport.login_refused_s`; and the time of the first refusal since the last connection
+        #: see `Transport.login_refused_s`
         self.login_refused_s = 0.0
-        self._first_refusal_s = math.inf
+        #: the time of the last failed attempt since the last connection, or None
+        self._failed_s: float | None = None
+        #: true if the broker has ended the last connection for that reason
+        self._was_user_deleted = False
         #: the last answer that missed the deadline of a stop
         self._overdue: threading.Event | None = None
         self._ended = threading.Event()
@@ -329,7 +332,7 @@ class Connection:
             logger.info("connected to %s again (%s)", self._url, self._purpose)
         self._attempt = 0
         self.login_refused_s = 0.0
-        self._first_refusal_s = math.inf
+        self._failed_s = None
         self.id = uuid.uuid4().hex[:8]
         self._connection = connection
         connection.add_on_connection_blocked_callback(self._blocked)
@@ -345,10 +348,7 @@ class Connection:
     def _failed(self, error: BaseException) -> None:
         if self._first.is_set():
             logger.warning("%s", explain(self._url, error, has_worked=True))
-            if login_refused(error) and not may_pass(error):
-                now_s = time.monotonic()
-                self._first_refusal_s = min(self._first_refusal_s, now_s)
-                self.login_refused_s = now_s - self._first_refusal_s
+            self._count_refused_time(error)
         else:
             self._first_errors[self._host % len(self._url.hosts)] = error
             if len(self._first_errors) == len(self._url.hosts):
@@ -357,11 +357,20 @@ class Connection:
         self._attempt += 1
         self._host += 1
 
+    def _count_refused_time(self, error: BaseException) -> None:
+        """Add the time since the last attempt if the broker has refused this one. Outages do not count."""
+        before_s, self._failed_s = self._failed_s, time.monotonic()
+        if not login_refused(error) or may_pass(error):
+            return
+        if self._was_user_deleted:
+            self.login_refused_s = math.inf
+        elif before_s is not None:
+            self.login_refused_s += self._failed_s - before_s
+
     def _closed(self, connection: Any, reason: BaseException) -> None:
         self._connection = None
         self.blocked = None
-        if user_deleted(reason):
-            self._first_refusal_s = -math.inf  # the next refusal confirms it
+        self._was_user_deleted = user_deleted(reason)  # the next refusal confirms it
         self._session.disconnected()
         if not self._stopping:
             self._attempt += 1

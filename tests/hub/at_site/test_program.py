@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import signal
 import sys
@@ -20,6 +21,7 @@ from roleml.hub.at_site import program as standing
 from roleml.hub.common.messages import Activity, Assignment, from_mapping
 from roleml.hub.execution import activity
 from roleml.hub.execution.activity import Reporter
+from roleml.hub.execution.job import NO_LOGIN
 from roleml.hub.execution.supervisor import Supervisor
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
 from roleml.shared.children import Children
@@ -194,3 +196,18 @@ def test_without_a_limit_a_machine_works_on_a_file_system_that_reports_no_space(
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
     assert Supervisor("north", URL, tmp_path, lambda: DeviceSettings(min_free_mb=0)).paused() == ""
+
+
+def test_a_site_outlasts_a_broker_without_users_and_stops_only_if_its_user_was_deleted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("Supervisor", "Device", "WaitingRuns", "start", "configure_logging", "next_tend_pause_s"):
+        monkeypatch.setattr(standing, name, Mock())
+    monkeypatch.setattr(standing, "run_gracefully", lambda _, serve: serve(Mock(), Mock()))
+    refused_s = iter([0, 30 * 86400, 0, math.inf])
+    mailbox = Mock()
+    type(mailbox.transport).login_refused_s = property(lambda _: next(refused_s))
+    monkeypatch.setattr(standing, "mailbox_of", lambda _: mailbox)
+    settings = DeviceSettings(URL, folder=str(tmp_path))
+    assert standing.stand_by("north", URL, lambda: settings, None, Mock(), str) == NO_LOGIN
+    assert list(refused_s) == []
