@@ -74,7 +74,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
 
     Raises:
         CommandError: the run does not wait, its code is not trusted, the site is not running, or its sandbox
-            cannot start.
+            is gone or cannot start.
         ConfigError: the site's file is invalid, so it may demand a sandbox.
     """
     run = record.find(id)
@@ -89,6 +89,11 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     settings = with_trusted_digest(job.settings, run.owner, run.trusted_digest)
     if job.settings_file:  # the site may have been off since the owner has written the rule
         settings = replace(settings, sandbox=read_sandbox_rule(Path(job.settings_file)))
+    if run.is_sandboxed and settings.sandbox is None:
+        raise CommandError(
+            f"run {id} was meant for a sandbox, but the site's file has lost that rule. Write it again, or "
+            "let the site connect to its hub, so that it asks you anew"
+        )
     obstacle = sandbox_obstacle() if settings.sandbox else ""
     if obstacle:
         raise CommandError(f"the site does not try run {id}, since {CANNOT_START}: {obstacle}")

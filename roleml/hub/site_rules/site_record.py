@@ -87,6 +87,11 @@ class SiteRun:
         return self.use is not None and self.use.code_digest not in ("", self.trusted_digest)
 
     @property
+    def is_sandboxed(self) -> bool:
+        """True if the owner has read that the run's code stays in a sandbox."""
+        return self.use is not None and self.use.is_sandboxed
+
+    @property
     def is_open(self) -> bool:
         return not self.ended
 
@@ -113,6 +118,8 @@ class SiteRun:
             return replace(run, state="failed", reason=line.reason)
         if line.event == "approved":
             run = replace(run, approved_by=line.by)
+        if run.is_sandboxed and line.use is not None and line.use.signed and not line.use.is_sandboxed:
+            run = replace(run, trusted_digest="", trusted_by="")  # her trust was only for the sandbox
         if line.event == "began" and not run.began:
             run = replace(run, began=line.time)
         return replace(
@@ -377,6 +384,14 @@ class SiteRecord(Record):
         """Tell whether the owner has stopped a run that has begun."""
         known = self._find_started(run)
         return known is not None and known.state in _DENIALS
+
+    def may_leave_sandbox(self, run: Assignment) -> bool:
+        """Tell whether a run that has begun may get a process without a sandbox.
+
+        After the owner has removed that rule, this is False until a new `verdict` has accepted the run.
+        """
+        known = self._find_started(run)
+        return known is None or not (known.is_sandboxed or known.state == "waiting")
 
     def count(self, run: Assignment, nbytes: int, error: str = "") -> None:
         """Add bytes that the site has sent for a run, with the epsilon so far. Also record its failure."""

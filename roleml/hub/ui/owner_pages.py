@@ -83,8 +83,7 @@ def confirmation_page(record: SiteRecord, run: SiteRun, action: str) -> str:
 def code_page(record: SiteRecord, run: SiteRun) -> str:
     """Return the HTML of a run's code and configuration, and a button if they need the owner's trust."""
     page = f"{_BACK}<h1>The code of run {run.id}</h1>"
-    is_sandboxed = run.use is not None and run.use.is_sandboxed
-    if is_sandboxed:
+    if run.is_sandboxed:
         page += f'<p class="bad">Trusted code runs in a sandbox. {escape(SANDBOX_LIMIT)}.</p>'
     elif run.use is not None and run.use.signed:
         page += (
@@ -97,7 +96,7 @@ def code_page(record: SiteRecord, run: SiteRun) -> str:
         name = printable(file.relative_to(folder).as_posix())
         page += f"<h3>{escape(name)}</h3>{code_block(_numbered_source(file))}"
     if run.use is not None and run.needs_trust and run.state == "waiting":
-        scope = "in the sandbox" if is_sandboxed else "with all rights"
+        scope = "in the sandbox" if run.is_sandboxed else "with all rights"
         page += (
             note("Your trust covers only this submission. The run then still waits for your approval.")
             + f'<form class="row" method="post" action="trust?digest={escape(run.use.code_digest)}">{_BACK}'

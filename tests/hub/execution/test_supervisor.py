@@ -18,7 +18,7 @@ import pytest
 from roleml.hosting.foreground import NO_BROKER
 from roleml.hub.common.checksums import machine_secret
 from roleml.hub.common.messages import HUB, LOCKED_OUT, Activity, Assignment, from_mapping
-from roleml.hub.common.site_use import Use
+from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.execution import supervisor as module
 from roleml.hub.execution.job import BROKER, DECLARED, END, JOB, SUBMISSION, Job
@@ -325,6 +325,25 @@ def test_the_record_gets_the_bytes_of_all_processes_and_its_owner_needs_no_hub_t
     assert (len(machine.started), record.runs()[0].state) == (2, "stopped")
 
 
+@pytest.mark.parametrize("asks", [False, True])
+def test_a_run_leaves_its_sandbox_only_after_the_site_has_judged_it_again(
+    machine: Machine, asks: bool
+) -> None:
+    record, sent = SiteRecord(machine.folder), Submission.of(Study("study", {}, []))
+    record.verdict(ONE, sent, Use(signed=True, protection=[SANDBOX]), asks=False)
+    machine.parts = Supervisor("north", URL, machine.folder, lambda: machine.settings, record=record)
+    machine.want(ONE)  # the settings have lost the rule while the hub is offline
+    assert machine.started == []
+    record.verdict(ONE, sent, Use(signed=True), asks=asks)
+    machine.after(1)
+    assert len(machine.started) == (0 if asks else 1)
+    if asks:
+        record.approve("1")
+        record.verdict(ONE, sent, Use(signed=True), asks=True)
+        machine.after(1)
+        assert len(machine.started) == 1
+
+
 @pytest.mark.parametrize("record_is_lost", [False, True])
 def test_a_reused_number_never_leads_to_the_files_of_another_submission(
     machine: Machine, record_is_lost: bool
@@ -395,3 +414,21 @@ def test_a_run_that_has_ended_without_a_server_gets_a_last_one(
     machine.end(-9)
     machine.after(5)
     assert (len(machine.started) - 1, list(machine.folder.glob("parts/*"))) == (servers, [])
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"actors.json": '{"began": 1e300}'},
+        {"actors.json": "{}", "config.yaml": "experiment: 1"},
+        {"run.json": "{}", ".lock/file": ""},
+    ],
+)
+def test_the_hub_outlives_the_damaged_results_of_a_run(machine: Machine, files: dict[str, str]) -> None:
+    machine.begin(ONE, name=HUB)
+    for name, text in files.items():
+        file = machine.folder / "runs" / "1" / name
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(text)
+    machine.begin(name=HUB)
+    assert (len(machine.started), list(machine.folder.glob("parts/*"))) == (1, [])

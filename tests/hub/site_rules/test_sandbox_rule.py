@@ -69,3 +69,5 @@ def test_the_owner_sees_the_current_state_and_is_asked_again_without_the_sandbox
     record.trust("d")
     record.approve("1")
     assert [offer(SANDBOX), offer()] == ["", None]
+    with pytest.raises(CommandError, match="not trusted, and that would get all rights of this site"):
+        record.approve("1")

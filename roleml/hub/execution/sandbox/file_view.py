@@ -61,6 +61,11 @@ class FileView:
         else:
             self._mount(real, access)
 
+    def add_links_to(self, path: str | Path) -> None:
+        """Let a path resolve as it does on the machine, without adding its content."""
+        if os.path.isabs(path) and real_path(path) != Path(path):
+            self._add_way_to(Path(path))
+
     def add_scratch_folder(self, path: Path) -> None:
         """Add an empty folder that can be written. It is in memory, and ends with the sandbox."""
         if path.is_absolute():

@@ -139,6 +139,8 @@ class RunSandbox:
         add_model_caches(self._view, self.environment)
         for path in readable:
             self._view.add(path)
+        for path in settings.data.values():  # the rule `columns` of another name may lead to the run's data
+            self._view.add_links_to(path)
         for path in data:
             self._check_data(real_path(path), other_data)
         if settings.script and any(map(runs_script, configs.values())):

@@ -17,7 +17,7 @@ from roleml.cli.main import main
 from roleml.hub.at_site.trial import WaitingRuns, try_run
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import Assignment
-from roleml.hub.common.site_use import Use
+from roleml.hub.common.site_use import SANDBOX, Use
 from roleml.hub.execution.sandbox import readiness
 from roleml.hub.execution.sandbox.advice import advice_on_bytecode, advice_on_start
 from roleml.hub.execution.sandbox.bubblewrap import find_bubblewrap
@@ -78,6 +78,16 @@ def test_a_trial_follows_a_rule_that_was_written_while_the_site_was_off(tmp_path
     waiting = WaitingRuns(tmp_path, str(file), [str(file)])
     waiting.update(DeviceSettings(name="north"), {submission.digest: (RUN, submission.pack())})
     with pytest.raises(CommandError, match="does not try run 1, since its sandbox cannot start: The program"):
+        try_run(record, "1")
+
+
+def test_code_that_was_shown_with_a_sandbox_gets_no_trial_without_one(tmp_path):
+    submission = read_submission(write(tmp_path / "study.yaml", network_run()))
+    record = SiteRecord(tmp_path)
+    record.verdict(replace(RUN, hosts={}), submission, Use(signed=True, protection=[SANDBOX]), asks=True)
+    waiting = WaitingRuns(tmp_path, str(write(tmp_path / "north.yaml", {"sandbox": False})))
+    waiting.update(DeviceSettings(name="north"), {submission.digest: (RUN, submission.pack())})
+    with pytest.raises(CommandError, match="was meant for a sandbox"):
         try_run(record, "1")
 
 

@@ -140,6 +140,15 @@ def test_data_are_found_through_links_and_parent_folders(site):
     assert site.run(code, site.folder / "study/../mounted/current") == ["rows.csv"]
 
 
+def test_a_rule_for_columns_holds_for_data_that_another_name_reaches_through_a_link(site):
+    """The rule `columns` resolves the path of each data set in the run's process."""
+    site.create("disk/rows.csv", "disk/other.csv")
+    (site.folder / "mounted").symlink_to("disk")
+    site.keys["data"] = {"patients": "disk/rows.csv", "all": "mounted"}
+    code = "import json, os, sys; print(json.dumps([os.path.realpath(sys.argv[1]), os.listdir(sys.argv[1])]))"
+    assert site.run(code, site.folder / "mounted") == [str(site.folder / "disk"), ["rows.csv"]]
+
+
 def test_a_folder_of_code_shows_only_its_modules(site):
     site.create(
         "app/__init__.py", "app/table.json", "app/other.csv", "tool.py", "notes.txt", "keys/alice.key"
