@@ -201,7 +201,6 @@ def stand_by(
     parts = Supervisor(name, url, folder, settings, fault, record=record, login_files=login_files)
     failed = threading.Event()
     login_ended = threading.Event()
-    parts.reclaim_folders()
     parts.require_known_formats()
     keys = Keyring()
     keys.open(settings())
@@ -229,6 +228,7 @@ def stand_by(
             parts.login.hasten()
 
     def serve(actor: BaseActor, signals: StopSignals) -> None:
+        parts.reclaim_folders()
         if record is not None:
             record.show_lockout("")
         add_roles(actor, folder)

@@ -21,9 +21,13 @@ from roleml.hub.at_site import program as standing
 from roleml.hub.common.messages import Activity, Assignment, from_mapping
 from roleml.hub.execution import activity
 from roleml.hub.execution.activity import Reporter
-from roleml.hub.execution.job import NO_LOGIN
+from roleml.hub.execution.job import NO_LOGIN, Job
 from roleml.hub.execution.supervisor import Supervisor
+from roleml.hub.site_rules.rules import Sandbox
+from roleml.hub.site_rules.run_files import personal_model_folder
 from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_settings
+from roleml.messaging.exceptions import MsgConnectionError
+from roleml.messaging.rabbitmq.errors import name_taken
 from roleml.shared.children import Children
 from roleml.shared.usage import CommandError
 
@@ -211,3 +215,25 @@ def test_a_site_outlasts_a_broker_without_users_and_stops_only_if_its_user_was_d
     settings = DeviceSettings(URL, folder=str(tmp_path))
     assert standing.stand_by("north", URL, lambda: settings, None, Mock(), str) == NO_LOGIN
     assert list(refused_s) == []
+
+
+def test_a_second_start_of_a_running_site_leaves_the_folders_of_its_sandboxes_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = DeviceSettings(URL, name="north", folder=str(tmp_path))
+    part = tmp_path / "parts" / "token"
+    mounted = personal_model_folder(tmp_path, "1")
+    for folder in (part, mounted):
+        folder.mkdir(parents=True)
+    run = Assignment(1, "alice", "token")
+    Job(run, replace(settings, sandbox=Sandbox()), str(tmp_path / "runs" / "1")).write(part)
+    monkeypatch.setattr(standing, "configure_logging", Mock())
+    monkeypatch.setattr(standing, "run_gracefully", Mock(side_effect=name_taken("north")))
+    with pytest.raises(MsgConnectionError):
+        standing.stand_by("north", URL, lambda: settings, None, Mock(), str)
+    assert mounted.is_dir()
+
+    monkeypatch.setattr(standing, "run_gracefully", lambda _, serve: serve(Mock(), Mock()))
+    with pytest.raises(InterruptedError):
+        standing.stand_by("north", URL, lambda: settings, None, Mock(side_effect=InterruptedError), str)
+    assert not mounted.exists()
