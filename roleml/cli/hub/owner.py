@@ -178,7 +178,11 @@ def add_decisions(add: Callable[..., object]) -> None:
         dest="trial",
         help="as the owner, try a waiting run on one batch; nothing is sent",
     )
-    add("--trust", metavar="DIGEST", help="as the owner, give the code of one waiting run all rights")
+    add(
+        "--trust",
+        metavar="DIGEST",
+        help="as the owner, give the code of one waiting run all rights, or those of the sandbox",
+    )
     add("--accept-keys", metavar="FINGERPRINT", help="as the owner, confirm the keys, or accept new ones")
 
 
