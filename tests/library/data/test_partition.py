@@ -90,6 +90,14 @@ def test_a_small_alpha_skews_labels_more_than_a_large_one() -> None:
     assert largest_share(0.1) > 0.3 > largest_share(1000.0)
 
 
+def test_each_empty_client_takes_a_sample_of_the_client_that_is_then_the_largest() -> None:
+    labels = [0] * 5 + [1] * 4
+
+    split = split_alike(labels, [[], [0], [], [1], [], []])
+
+    assert [[labels[index] for index in part] for part in split] == [[0], [0, 0], [0], [1, 1, 1], [1], [0]]
+
+
 def test_the_parts_depend_only_on_the_seed() -> None:
     labels = np.arange(60) % 7
     for split in (

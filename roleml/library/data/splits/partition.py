@@ -79,7 +79,7 @@ def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> 
         # with a very small alpha, the shares underflow to NaN; one part then gets everything
         if np.isfinite(shares).all():
             return shares
-        return np.asarray(np.eye(parts)[generator.randint(parts)])
+        return np.eye(1, parts, generator.randint(parts))[0]
 
     return _split_labels(labels, parts, draw_proportions, generator)
 
@@ -162,12 +162,14 @@ def _split_labels(
         owners_by_label.append(np.searchsorted(cuts, np.arange(len(members)), side="right"))
     owners = np.concatenate(owners_by_label)
     by_owner = np.concatenate(members_by_label)[np.argsort(owners, kind="stable")]
-    bounds = [0, *np.cumsum(np.bincount(owners, minlength=parts)).tolist()]
+    sizes = np.bincount(owners, minlength=parts)
+    bounds = [0, *np.cumsum(sizes).tolist()]
     split = [by_owner[begin:end] for begin, end in pairwise(bounds)]
     for number, part in enumerate(split):
         if not len(part):
-            largest = max(range(parts), key=lambda i: len(split[i]))
+            largest = int(sizes.argmax())
             split[number], split[largest] = split[largest][-1:], split[largest][:-1]
+            sizes[[number, largest]] = len(split[number]), len(split[largest])
     return [np.sort(part) for part in split]
 
 
