@@ -20,6 +20,8 @@ from tests.released.releases import LAST_RELEASE
 PROGRAM = ROOT / "benchmarks/refactoring/call_counts.py"
 COMMIT = os.environ.get("ROLEML_COMPARE_WITH") or LAST_RELEASE
 MOST_GROWTH = 1.1
+#: On a loaded machine, timers add a few percent to a simulation's count. So a growth must show this often.
+COMPARISONS = 3
 
 
 class Accepted(NamedTuple):
@@ -56,14 +58,17 @@ def find_growth(before, after, accepted):
 @pytest.mark.one_try("code")
 @pytest.mark.extra
 def test_no_count_is_more_than_a_tenth_above_that_of_the_last_release(package_of, tmp_path):
-    before = count_calls(package_of(COMMIT), tmp_path)
-    after = count_calls(package_of(None), tmp_path)
+    for _ in range(COMPARISONS):
+        before = count_calls(package_of(COMMIT), tmp_path)
+        after = count_calls(package_of(None), tmp_path)
 
-    assert all(count > 50 for count in after.values()), f"some calls are not counted: {after}"
-    assert ACCEPTED.keys() <= after.keys()
-    if lines := find_growth(before, after, ACCEPTED if COMMIT == LAST_RELEASE else {}):
-        advice = f"Remove calls, or give their reason in ACCEPTED in {__file__}."
-        pytest.fail("\n".join([f"more calls than with {COMMIT}", *lines, advice]), pytrace=False)
+        assert all(count > 50 for count in after.values()), f"some calls are not counted: {after}"
+        assert ACCEPTED.keys() <= after.keys()
+        lines = find_growth(before, after, ACCEPTED if COMMIT == LAST_RELEASE else {})
+        if not lines:
+            return
+    advice = f"Remove calls, or give their reason in ACCEPTED in {__file__}."
+    pytest.fail("\n".join([f"more calls than with {COMMIT}", *lines, advice]), pytrace=False)
 
 
 def test_a_larger_count_needs_a_reason_and_stays_within_the_accepted_factor():
