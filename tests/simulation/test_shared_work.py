@@ -87,6 +87,41 @@ def test_a_test_leaves_the_same_state_in_a_borrowed_model_as_in_an_own_one(argum
     assert grouped.result["weights"] == simulate(config, separate_actors=True).result["weights"]
 
 
+def evaluate_with_traces(module, batches):
+    """A user's test that changes a buffer at most clients, and then fails at one of them."""
+    number = federated.client().number
+    module[1].running_mean += number % 3
+    if number == 10:
+        raise ValueError("this client's test fails")
+    with torch.no_grad():
+        return {"loss": sum(module(x).sum().item() for x, _ in batches)}
+
+
+@pytest.mark.parametrize("algorithm", ["fedbn", "ditto"])
+def test_personal_models_score_as_if_each_test_restored_its_model(algorithm, tmp_path, monkeypatch):
+    def losses_by_round(name):
+        torch.manual_seed(0)
+        trained = federated.train(
+            nn.Sequential(nn.Linear(4, 2), nn.BatchNorm1d(2)),
+            (X, Y),
+            clients=12,
+            per_round=3,
+            rounds=3,
+            algorithm=algorithm,
+            evaluate=evaluate_with_traces,
+            metric="clients.loss",
+            output=tmp_path / name,
+            quiet=True,
+        )
+        return [{key: row[key] for key in row if "loss" in key} for row in trained.metrics]
+
+    saved_once = losses_by_round("once")
+    monkeypatch.setattr(SharedModel, "prepare_restoring", lambda _: False)
+
+    assert saved_once[0]["clients.val_loss.count"] == 11
+    assert saved_once == losses_by_round("each")
+
+
 def test_more_clients_do_not_check_options_or_save_models_more_often(tmp_path, monkeypatch):
     calls = []
 
