@@ -79,7 +79,7 @@ def split_dirichlet(labels: Any, parts: int, *, alpha: float, seed: int = 0) -> 
         # with a very small alpha, the shares underflow to NaN; one part then gets everything
         if np.isfinite(shares).all():
             return shares
-        return np.eye(1, parts, generator.randint(parts))[0]
+        return np.eye(1, parts, generator.randint(parts)).ravel()
 
     return _split_labels(labels, parts, draw_proportions, generator)
 
