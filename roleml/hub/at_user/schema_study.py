@@ -182,7 +182,8 @@ def _target_fields(targets: list[Any], options: Options, min_count: int, notes: 
             classes = list(map(name_of, options["classes"]))
         elif len(classes) < 2:
             raise CommandError(
-                f"fewer than two classes of {first['name']!r} have {min_count} rows; set 'classes'"
+                f"fewer than two classes of {first['name']!r} have {min_count} rows; set 'classes', "
+                "or write 'task: regression' if it is a quantity"
             )
         elif _has_hidden_categories(first):
             notes.say(

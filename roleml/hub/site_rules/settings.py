@@ -287,10 +287,12 @@ def read_settings(cls: type[S], file: Path | None, **given: Any) -> S:
         document, problems = _load_document(file)
         values = _validate_and_convert(record, document, problems, file.parent, is_file=True)
     values |= _validate_and_convert(record, given, Problems(), Path())
-    readable = values["sandbox"].read if values.get("sandbox") else []
-    for path in filter(None, [*values.get("data", {}).values(), values.get("script"), *readable]):
+    for path in filter(None, [*values.get("data", {}).values(), values.get("script")]):
         if not Path(path).exists():
             raise CommandError(f"{path} does not exist")
+    for path in values["sandbox"].read if values.get("sandbox") else []:
+        if not Path(path).exists():
+            raise CommandError(f"{path} does not exist; correct or remove it in 'read' of the rule 'sandbox'")
     return cls(**values)
 
 

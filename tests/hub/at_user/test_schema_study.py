@@ -110,3 +110,11 @@ def test_the_study_keeps_the_secure_sum_and_the_reading_of_the_training() -> Non
 def test_data_that_a_study_cannot_describe_need_a_schema(options: dict[str, Any], error: str) -> None:
     with pytest.raises(CommandError, match=f"{error}.*schema: !include"):
         study_options(options, 5)
+
+
+def test_a_rare_amount_that_is_taken_for_a_class_needs_the_option_task() -> None:
+    own = [{"age": np.arange(40.0), "bleeding": np.zeros(40, int)} for _ in range(2)]
+    own[0]["bleeding"][7] = 350
+    with pytest.raises(CommandError, match=r"fewer than two classes.*'task: regression'"):
+        studied(own, 5, target="bleeding")
+    assert studied(own, 5, target="bleeding", task="regression")["task"] == "regression"

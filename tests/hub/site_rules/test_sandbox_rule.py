@@ -44,7 +44,7 @@ def test_paths_begin_at_the_file_and_users_do_not_see_them(tmp_path):
         ("sandbox: true\nsandbox: false", "it is given twice"),
         ("sandbox: bwrap", "expected true or false"),
         ("sandbox: {write: [/srv]}", "unknown key 'write'"),
-        ("sandbox: {read: [missing]}", "missing does not exist"),
+        ("sandbox: {read: [missing]}", "missing does not exist; .* 'read' of the rule 'sandbox'"),
     ],
 )
 def test_a_mistake_never_turns_the_rule_off(tmp_path, text, error):

@@ -86,8 +86,8 @@ def advice_on_error(error: str, can_allow: Callable[[Path], bool], workdir: Path
     if not hidden:
         return [_GENERAL] if _SYMPTOM.search(error) else []
     return [
-        f"its sandbox hides {path}. If all runs may read that, write into this machine's file: "
-        f"sandbox: {{read: [{path}]}}"
+        f"its sandbox hides {path}. If all runs may read that, add it to the existing rule in this "
+        f"machine's file, as in sandbox: {{read: [{path}]}}"
         for path in hidden[:MOST_PATHS]
     ]
 
