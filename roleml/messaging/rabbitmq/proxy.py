@@ -128,9 +128,24 @@ class Proxy:
         return connection
 
 
+class _OutageOutsideSandbox(ProxyError):
+    @property
+    def advice(self) -> str:
+        return "the network is interrupted or the broker is down"
+
+
 class _SandboxRelay(Proxy):
     def __str__(self) -> str:
         return "of the run's sandbox"
+
+    def receive_reply(self, connection: socket.socket, reply: bytearray) -> bool:
+        """Report an outage without naming a proxy, since the machine's owner may have none."""
+        try:
+            return super().receive_reply(connection, reply)
+        except ProxyError as error:
+            if error.status != HTTPStatus.BAD_GATEWAY:
+                raise
+        raise _OutageOutsideSandbox("this machine does not reach the broker", HTTPStatus.BAD_GATEWAY)
 
 
 #: The proxy that a site provides within the network of a run's sandbox: see `BrokerURL.for_sandbox`.

@@ -61,6 +61,15 @@ def test_the_relay_leads_to_each_node_of_the_broker_until_the_process_ends(serve
         assert (at_broker.recv(9), tunnel.recv(9)) == (b"", b"")
 
 
+def test_an_outage_of_the_broker_is_not_blamed_on_a_proxy():
+    run_end, relay_end = socket.socketpair()
+    relay_end.sendall(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
+    with run_end, relay_end, pytest.raises(ProxyError, match="does not reach the broker") as outage:
+        SANDBOX_RELAY.receive_reply(run_end, bytearray())
+    assert "proxy" not in outage.value.advice
+    assert not outage.value.is_refusal
+
+
 def test_the_relay_refuses_other_ports_and_other_names(server):
     port = server.getsockname()[1]
     with socket.create_server(("127.0.0.1", 0)) as other, channel(f"amqp://127.0.0.1:{port}") as (_, relay):
