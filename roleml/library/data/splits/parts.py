@@ -206,9 +206,8 @@ class Parts:
         parts._shares = {}
         for part in PARTS:
             ends = np.cumsum(indices_from_text(stored[part]["sizes"], len(usable)))
-            parts._shares[part] = np.split(indices_from_text(stored[part]["by_client"], len(usable)), ends)[
-                :-1
-            ]
+            by_client = indices_from_text(stored[part]["by_client"], len(usable))
+            parts._shares[part] = np.split(by_client, ends)[:-1]
         return parts
 
     def renumbered(self, numbers: Array) -> Parts:
