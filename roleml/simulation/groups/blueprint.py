@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 from roleml.core.actor.callers import Callers
@@ -14,6 +12,7 @@ from roleml.core.builders.role import RoleBuilder
 from roleml.core.logs import warn_once
 from roleml.core.role.elements import ElementImplementation
 from roleml.core.role.naming import to_standardized_name
+from roleml.library.data.shared_reading import with_shared_reading
 from roleml.shared.collections.nested import are_equal_plain_values
 
 logger = logging.getLogger("roleml.simulation")
@@ -43,7 +42,7 @@ class Blueprint:
         #: the names of the elements that do not simply have the defaults of the role class
         self.configured_elements = frozenset(builder.impls)
         self._implementations = {
-            name: _with_shared_reading(implementation)
+            name: with_shared_reading(implementation)
             for name, implementation in complete_implementations(builder).items()
         }
         self._outline = _without_argument_values(spec)
@@ -76,16 +75,6 @@ def complete_implementations(builder: RoleBuilder) -> dict[str, ElementImplement
         configured = builder.impls.get(name, ElementImplementation())
         implementations[name] = configured.with_defaults(getattr(role_class, attribute))
     return implementations
-
-
-def _with_shared_reading(implementation: ElementImplementation) -> ElementImplementation:
-    """Let the clients of a blueprint read and check their data once, if they use the constructor `data`."""
-    data_module = sys.modules.get("roleml.library.data.data")
-    if data_module is None or implementation.constructor is not data_module.batches:
-        return implementation
-    from roleml.library.data.client_batches import ClientBatches  # needs NumPy
-
-    return replace(implementation, constructor=ClientBatches())
 
 
 def _element_specs(spec: Any) -> dict[str, Mapping[str, Any]]:

@@ -126,6 +126,7 @@ def test_a_replaced_value_of_a_table_has_all_digits_of_the_frequent_one(impose):
     assert len(set(ClientTable(data).columns("train").numbers("dose"))) == 1
 
 
+@pytest.mark.extra
 def test_raw_batches_lack_the_samples_with_rare_targets(impose, capsys):
     """Without the first sample, the second label is rare too."""
     impose(min_count=5, least_rows=5)
