@@ -17,7 +17,6 @@ from roleml.core.role.elements import ConstructStrategy, ElementImplementation
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
 from roleml.library.declarations import declared
-from roleml.library.trainers.local_testing import without_restoring
 from roleml.shared.collections.nested import are_equal_plain_values
 from roleml.simulation.groups.workload import Workload
 
@@ -149,6 +148,8 @@ class Borrower:
             )
         if shared is None:
             return self._run_without_borrowing(names, task)
+        from roleml.library.trainers.local_testing import without_restoring  # needs NumPy
+
         shared.enter(self._layer_modes)
         answer = None
         is_restored_here = False
