@@ -24,6 +24,8 @@ CHECK_S = 600.0
 #: The pauses between trial logins after a refusal. The broker's administrator may remove its cause.
 FIRST_PAUSE_S = 2.0
 LONGEST_PAUSE_S = 60.0
+#: The processes of runs outlast refusals for this time, since a restored broker lacks its users for a while.
+RESTORING_S = 600.0
 
 
 class LoginWatch:
@@ -42,6 +44,7 @@ class LoginWatch:
         self.is_connected = True
         #: the refusal that the owner sees
         self._shown = ""
+        self._first_refusal_s = 0.0
         self._is_for_owner_only = False
         self._trial: Future[None] | None = None
         self._tried_s = time.monotonic()
@@ -49,8 +52,9 @@ class LoginWatch:
 
     @property
     def refusal_while_away(self) -> str:
-        """The refusal of a machine without a connection, or an empty text. Its processes then end."""
-        return "" if self.is_connected else self._shown
+        """The lasting refusal of a machine without a connection, or an empty text. Its processes then end."""
+        is_lasting = time.monotonic() - self._first_refusal_s >= RESTORING_S
+        return self._shown if is_lasting and not self.is_connected else ""
 
     def check(self) -> None:
         """Begin a trial login, unless one is under way."""
@@ -108,6 +112,8 @@ class LoginWatch:
             advice = "If this machine's file has to change, restart it afterwards"
         if not self._is_for_owner_only:
             self.refusal = refusal
+        if not self._shown:
+            self._first_refusal_s = time.monotonic()
         if refusal == self._shown:
             self._lengthen_pause()
             return
