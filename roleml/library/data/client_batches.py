@@ -34,6 +34,9 @@ class ClientBatches(ShortcutConstructor):
             return _batches_from(data, arguments)
         own = batches(**arguments)
         data = own.dataset.data
+        source = arguments.get("source")
+        if data is None or (isinstance(source, Data) and type(source) is not Data):
+            return own  # a subclass may make its shares in any way
         if (
             arguments.get("client") is not None
             and SHUFFLED_AS not in arguments
