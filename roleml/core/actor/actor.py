@@ -499,7 +499,7 @@ class BaseActor:
         """
         self._shutdown.killed = True
         self._parts.checkpoints.close()
-        self._mailbox.server.abandon()
+        self._mailbox.abandon_tasks()
         self.stop(0.0)
 
     def _reset_after_fork(self) -> None:

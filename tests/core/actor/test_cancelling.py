@@ -138,6 +138,14 @@ def probe(request: pytest.FixtureRequest, actors: Actors, worker: Worker) -> Pro
     return probe
 
 
+def test_the_tasks_of_a_killed_actor_stop_at_their_next_step(probe: Probe, worker: Worker) -> None:
+    task = probe.call_task("worker", "work")
+    assert worker.next() == "began"
+    worker.base.kill()
+    assert worker.next() in ("actor W was killed", "P/probe cancelled W/worker.work")
+    task.cancel()  # otherwise, its failure is logged during a later test
+
+
 def test_waiting_for_a_cancelled_task_ends_with_an_error(probe: Probe, worker: Worker) -> None:
     task = probe.call_task("worker", "work")
     told: queue.SimpleQueue[rml.TaskInvocation] = queue.SimpleQueue()
