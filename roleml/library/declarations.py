@@ -34,6 +34,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     # trainers
     "counts_its_dataset": (("get_data_size",), False),
     "only_sets_params": (("apply_update",), False),
+    "evaluates_as_usual": (("evaluate",), False),
     "reads_gradients": ((), True),
     "trains_in_groups": ((), False),
     # the roles beside them

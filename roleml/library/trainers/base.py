@@ -34,6 +34,8 @@ class BaseModelMaintainer(Role):
     made_on_demand = True
     only_sets_params = True
     """True if `apply_update` does nothing else, so that a round may load the parameters without it."""
+    evaluates_as_usual = True
+    """True if `evaluate` only tests the weights that it gets, so that a simulation may restore the model."""
     #: at a site, the function that stores the personal model, which is then never sent
     on_personal_model: Callable[[Any], None] | None = None
 

@@ -16,6 +16,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.role.channels import MARK
 from roleml.core.role.exceptions import CallerError
 from roleml.core.role.types import Message
+from roleml.library.declarations import declared
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.simulation.groups.roster import ClientRecord
 from roleml.simulation.groups.workload import Workload
@@ -96,9 +97,7 @@ def _call_method(client: ClientRecord, workload: Workload, method_name: str, tas
 
     role_name = task.target.instance_name
     if role_name in client.borrowers:
-        from roleml.library.trainers.base import BaseModelMaintainer  # needs NumPy
-
-        is_test = getattr(type(workload.role), method_name) is BaseModelMaintainer.evaluate
+        is_test = method_name == "evaluate" and declared(workload.role, "evaluates_as_usual")
         return client.borrowers[role_name].run_with_model(task.message, call, is_test=is_test)
     if client.checkpoints is not None:
         saves = getattr(handler, MARK).checkpoint
