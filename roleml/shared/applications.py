@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from importlib.machinery import ModuleSpec, PathFinder
 from importlib.util import cache_from_source
+from itertools import filterfalse
 from pathlib import Path
 from types import ModuleType
 
@@ -43,6 +44,9 @@ call_in_forks(lambda: renew_locks(sys.modules[__name__]))
 #: All applications of this process by their folders, so that each module is executed once.
 _known: dict[object, _Application] = {}
 _in_use: list[_Application] = []
+#: All names that Python's table has had, also by their top-level name. With torch, there are thousands.
+_indexed_names: set[str] = set()
+_names_by_top: dict[str, list[str]] = {}
 #: the warnings since an application began
 _told: set[str] = set()
 #: the applications in whose context this code runs
@@ -154,6 +158,7 @@ class _Application:
         self._users += 1
         if self._users > 1:
             return
+        _index_new_modules()
         folders = _folders()
         self._modules |= _modules_in(self.homes, folders)
         if changed := self._changed_files():
@@ -182,6 +187,7 @@ class _Application:
         sys.meta_path.remove(self)
         for folder in set(self._added).difference(*(other.folders for other in _in_use)):
             sys.path.remove(folder)
+        _index_new_modules()
         self._modules = _modules_in(self.homes, _folders())
         _take(name for name, it in self._modules.items() if name in self._set_aside or is_hidden(name, it))
         _put(self._set_aside)
@@ -243,9 +249,16 @@ def _top(name: str) -> str:
     return name.partition(".")[0]
 
 
+def _index_new_modules() -> None:
+    """Add the latest imports to the index. `_folders` and `_imported` see only the modules in it."""
+    for name in filterfalse(_indexed_names.__contains__, list(sys.modules)):
+        _names_by_top.setdefault(_top(name), []).append(name)
+        _indexed_names.add(name)
+
+
 def _folders() -> dict[str, str | None]:
     """Return the folder of each imported module that is not in a package."""
-    tops = [name for name in list(sys.modules) if "." not in name and name not in _ALWAYS]
+    tops = [top for top in _names_by_top if top in sys.modules and top not in _ALWAYS]
     return {top: folder_of(sys.modules.get(top)) for top in tops}
 
 
@@ -255,13 +268,13 @@ def _modules_in(homes: Container[str | None], folders: Mapping[str, str | None])
 
 
 def _imported(names: Iterable[str]) -> dict[str, ModuleType]:
-    """Return the imported modules with the same top-level names as these.
-
-    With torch, Python's table has thousands of entries. So it is not read unless there is a name.
-    """
-    tops = set(map(_top, names))
-    table = sys.modules.copy() if tops else {}
-    return {name: table[name] for name in table if name.partition(".")[0] in tops}
+    """Return the imported modules with the same top-level names as these."""
+    modules = {}
+    for top in dict.fromkeys(map(_top, names)):
+        for name in _names_by_top.get(top, ()):
+            with suppress(KeyError):  # it has left the table
+                modules[name] = sys.modules[name]
+    return modules
 
 
 def _take(names: Iterable[str]) -> dict[str, ModuleType]:
