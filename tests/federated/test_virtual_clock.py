@@ -46,6 +46,19 @@ def test_a_round_takes_as_long_as_its_slowest_client_and_has_the_usual_weights(c
     assert weights(trained) == weights(train(rounds=3, devices=None, clock=None))
 
 
+@pytest.mark.extra
+@pytest.mark.cold_starts
+def test_a_process_that_imports_torch_on_the_virtual_clock_has_the_usual_weights():
+    import torch
+
+    def trained_weight(**options):
+        torch.manual_seed(0)
+        data = (X, (X[:, 0] > 0).astype(int))
+        return federated.train(torch.nn.Linear(4, 2), data, rounds=1, **{**OPTIONS, **options}).model.weight
+
+    assert torch.equal(trained_weight(), trained_weight(devices=None, clock=None))
+
+
 def test_a_resumed_run_continues_at_its_simulated_time():
     devices = {**DEVICES, "client2": {"seconds_per_sample": 9, "online": [[0, 7200.5], [36_000, None]]}}
     train(rounds=2, checkpoint="saved", devices=devices)

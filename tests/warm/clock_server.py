@@ -1,4 +1,4 @@
-"""A process with the virtual clock that imports RoleML once, and forks a run for each stand-in that asks.
+"""A process with the virtual clock that imports RoleML and torch once, and forks a run for each stand-in.
 
 `server.py` cannot do this, since the clock must replace threads and locks before anything is imported.
 """
@@ -12,9 +12,9 @@ import sys
 
 from roleml.simulation.virtual import serving
 from roleml.virtual.world import World
-from tests.warm.server import accept, fork_program, move_into_huge_pages, settle
+from tests.warm.server import accept, fork_program, import_torch, move_into_huge_pages, settle
 
-#: What most runs import beyond `serving`. The last release must have these modules too.
+#: Most runs import these modules too. The last release must have them.
 MODULES = [
     "dp_accounting",
     "roleml.cli.main",
@@ -31,6 +31,7 @@ MODULES = [
 def serve(world: World, listener: str) -> None:
     for name in MODULES:
         importlib.import_module(name)
+    import_torch()
     gc.freeze()
     move_into_huge_pages()
     request = fork_program(accept(socket.socket(fileno=int(listener))))

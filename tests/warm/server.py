@@ -41,7 +41,8 @@ PACKAGES = [
     "sklearn.linear_model",
     "sklearn.neural_network",
     "threadpoolctl",
-    "torch",
+    "torchvision",
+    "transformers",
     "yaml",
 ]
 #: These modules import the parts of RoleML that most programs need. The last release must have them too.
@@ -75,11 +76,11 @@ MADV_COLLAPSE = 25
 
 def import_packages(roleml_folder: str) -> None:
     gc.disable()
+    os.environ["HF_HUB_OFFLINE"] = "1"  # it is read on import, and no test downloads a model
     for name in PACKAGES:
         if importlib.util.find_spec(name.partition(".")[0]):
             importlib.import_module(name)
-    if torch := sys.modules.get("torch"):
-        torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+    import_torch()
     if roleml_folder:
         import_roleml(roleml_folder)
     for each in gc.get_objects():
@@ -91,6 +92,12 @@ def import_packages(roleml_folder: str) -> None:
     move_into_huge_pages()
 
 
+def import_torch() -> None:
+    if importlib.util.find_spec("torch"):
+        torch = importlib.import_module("torch")
+        torch.optim.SGD([torch.zeros(1)])  # the first optimiser imports as much again
+
+
 def import_roleml(folder: str) -> None:
     sys.path.insert(0, folder)
     for name in ROLEML_MODULES:
@@ -98,10 +105,12 @@ def import_roleml(folder: str) -> None:
     sys.path.remove(folder)
     importlib.import_module("roleml.shared.build").build_id()  # it reads all modules, and keeps the result
     importlib.import_module("roleml.hub.site_rules.censor").Censor().text("")  # it learns their phrases
+    with importlib.import_module("roleml.shared.applications").importing_from([]):
+        pass  # it finds the folder of each package
 
 
 def move_into_huge_pages() -> None:
-    """Make forks of this process cheap. Before Linux 6.1, this has no effect.
+    """Make memory access and forks cheaper. Before Linux 6.1, this has no effect.
 
     A fork copies an entry for each page, and the child's end removes it. A huge page replaces 512 others.
     """
