@@ -42,6 +42,8 @@ os.environ.setdefault("MPLBACKEND", "Agg")
 os.environ["OMP_NUM_THREADS"] = "1"
 # argparse would search for a translation of each of its texts, which takes a third of a parser's time.
 os.environ["LANGUAGE"] = "C"
+# The models of the tests are so small that optimising their code takes longer than running it.
+os.environ["JAX_DISABLE_MOST_OPTIMIZATIONS"] = "1"
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
 os.environ.pop("ROLEML_BROKER", None)
 for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test would get these from `make test`
@@ -118,6 +120,15 @@ def _log_of_the_module() -> Iterator[None]:
 def _log_of_the_test() -> Iterator[None]:
     with log_as_it_was():
         yield
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _import_path_of_the_module() -> Iterator[None]:
+    """Remove the folders that actors and sites have added to Python's path. Each slows down later runs."""
+    path = sys.path[:]
+    yield
+    sys.path[:] = path
+    sys.path_importer_cache.clear()
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -6,13 +6,14 @@ A process holds the objects of torch and of thousands of tests, so one full sear
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Generator
 
 import psutil
 import pytest
 
 from roleml.shared.allocator import return_freed_memory
-from tests.warm.server import GC_THRESHOLDS
+from tests.warm.server import GC_THRESHOLDS, move_into_huge_pages
 
 #: After the process has grown by this much, the next test file begins with a full search.
 GROWTH_BYTES = 500_000_000
@@ -42,6 +43,12 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.enable()
+
+
+def pytest_collection_finish() -> None:
+    """Speed up the access to all that the test files have imported."""
+    if sys.platform == "linux":
+        move_into_huge_pages()
 
 
 @pytest.fixture(autouse=True, scope="module")

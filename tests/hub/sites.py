@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import threading
 import traceback
 from dataclasses import dataclass, field, replace
@@ -131,6 +132,7 @@ class Sites:
         patch.setenv(floors.FLOORS, "")
         patch.setattr(floors, "_payer", None)
         patch.setattr(process, "guard_names", lambda _: None)  # it would hold for all later tests
+        patch.setattr(sys, "path", sys.path[:])  # each process adds a folder
         patch.setattr(server, "LAST_LOGS_S", 0)
         patch.setattr(network._RunTransport, "__init__", self._tapped(network._RunTransport.__init__))
         if keys:
