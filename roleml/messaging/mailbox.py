@@ -452,13 +452,6 @@ class Mailbox:
                 pending.work.cancel(reason)
         self._cancel_called()
 
-    def abandon_tasks(self) -> None:
-        """Answer no other actor, and make all tasks stop at their next step, also those of local callers."""
-        self.server.abandon()
-        for pending in self.unanswered:
-            if pending.work is not None:
-                pending.work.cancel(f"actor {self.name} was killed")
-
     def _cancel_called(self) -> None:
         """Cancel the calls that handlers of cancelled tasks have made."""
         self._cancel(self._requests.remove_if(lambda p: p.caller is not None and p.caller.cancelled))

@@ -499,8 +499,11 @@ class BaseActor:
         """
         self._shutdown.killed = True
         self._parts.checkpoints.close()
-        self._mailbox.abandon_tasks()
+        self._mailbox.server.abandon()
+        local_tasks = [pending.work for pending in self._mailbox.unanswered if pending.work is not None]
         self.stop(0.0)
+        for task in local_tasks:  # before the stop, their callers would log the cancellation as a failure
+            task.cancel()
 
     def _reset_after_fork(self) -> None:
         renew_locks(self, self.ctx.contacts, self.ctx.relationships)

@@ -138,12 +138,21 @@ def probe(request: pytest.FixtureRequest, actors: Actors, worker: Worker) -> Pro
     return probe
 
 
-def test_the_tasks_of_a_killed_actor_stop_at_their_next_step(probe: Probe, worker: Worker) -> None:
-    task = probe.call_task("worker", "work")
+@pytest.mark.parametrize("waits", [False, True])
+def test_the_local_tasks_of_a_killed_actor_stop_without_an_error(
+    actors: Actors, worker: Worker, waits: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Caller(rml.Role, rml.Runnable):
+        def run(self) -> None:
+            task = self.call_task("worker", "work")
+            if waits:
+                task.result()
+
+    actor = actors.start("W", {"worker": worker, "caller": Caller()})
     assert worker.next() == "began"
-    worker.base.kill()
-    assert worker.next() in ("actor W was killed", "P/probe cancelled W/worker.work")
-    task.cancel()  # otherwise, its failure is logged during a later test
+    actor.kill()
+    assert worker.next() == "W/caller cancelled W/worker.work"
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 def test_waiting_for_a_cancelled_task_ends_with_an_error(probe: Probe, worker: Worker) -> None:
