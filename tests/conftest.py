@@ -127,7 +127,8 @@ def _import_path_of_the_module() -> Iterator[None]:
     """Remove the folders that actors and sites have added to Python's path. Each slows down later runs."""
     path = sys.path[:]
     yield
-    sys.path[:] = path
+    added_by_packages = [each for each in sys.path if each not in path and each.startswith(sys.prefix)]
+    sys.path[:] = path + added_by_packages
     sys.path_importer_cache.clear()
 
 

@@ -199,6 +199,7 @@ def test_sockets_and_processes_are_refused(does):
         metrics(does)
 
 
+@pytest.mark.cold_starts  # so that a running role imports torch
 def test_each_thread_has_its_own_modes_of_torch():
     usual = [True, False, False]
     inside = [[False, False, False], [False, True, False], [True, False, True], usual]

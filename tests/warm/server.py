@@ -106,7 +106,7 @@ def import_roleml(folder: str) -> None:
     importlib.import_module("roleml.shared.build").build_id()  # it reads all modules, and keeps the result
     importlib.import_module("roleml.hub.site_rules.censor").Censor().text("")  # it learns their phrases
     with importlib.import_module("roleml.shared.applications").importing_from([]):
-        pass  # it finds the folder of each package
+        pass  # it fills its caches, which the forks inherit
 
 
 def move_into_huge_pages() -> None:
