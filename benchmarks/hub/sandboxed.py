@@ -36,7 +36,7 @@ from benchmarks.rows import Row, at_most, report, write
 TUTORIAL = Path(__file__).parents[2] / "docs/get-started/tutorial.md"
 TUTORIAL_SITES = ("north", "south")
 TARGET = 1.15
-#: A run in a sandbox cannot leave marks. So the weights count the trainings, and twice those in a sandbox.
+#: A run in a sandbox cannot leave marks. So each local step adds 1 to the weights, or 2 in a sandbox.
 STEP = """
 import os
 import numpy as np

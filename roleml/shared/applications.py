@@ -44,8 +44,9 @@ call_in_forks(lambda: renew_locks(sys.modules[__name__]))
 #: All applications of this process by their folders, so that each module is executed once.
 _known: dict[object, _Application] = {}
 _in_use: list[_Application] = []
-#: All names that Python's table has had, also by their top-level name. With torch, there are thousands.
+#: The names that `_index_new_modules` has seen in Python's table. With torch, there are thousands.
 _indexed_names: set[str] = set()
+#: the same names, by their top-level name
 _names_by_top: dict[str, list[str]] = {}
 #: the warnings since an application began
 _told: set[str] = set()

@@ -35,7 +35,7 @@ class BaseModelMaintainer(Role):
     only_sets_params = True
     """True if `apply_update` does nothing else, so that a round may load the parameters without it."""
     evaluates_as_usual = True
-    """True if `evaluate` only tests the weights that it gets, so that a simulation may restore the model."""
+    """True if `evaluate` does nothing else, so that a borrowed model need not be saved for each test."""
     #: at a site, the function that stores the personal model, which is then never sent
     on_personal_model: Callable[[Any], None] | None = None
 

@@ -28,7 +28,7 @@ _BLOCK_CELLS = 200_000
 _MAX_CELLS = 200_000_000
 #: the columns that are compared first
 _FIRST_COMPARED_COLUMNS = 3
-#: Of wide rows, about this many columns are hashed. The others are hashed only if these columns are equal.
+#: Wide rows are first compared in about this many columns. Only rows that match there are hashed in full.
 _SAMPLED_COLUMNS = 32
 #: the samples whose content is in a checksum
 _CHECKSUM_SAMPLES = 500
