@@ -592,7 +592,8 @@ def test_a_handler_can_collect_results_even_from_its_own_role(actors: Actors) ->
 
 
 def test_parallel_group_calls_of_several_threads_are_separate(team: Team) -> None:
+    earlier_threads = set(threading.enumerate())  # the idle threads of other tests live for ten seconds
     calls = [in_thread(team.call, "plus", {"m": 100 * n}) for n in range(20)]
     for n, call in enumerate(calls):
         assert [value for _, value in call.result(DEADLINE_S)] == [100 * n, 100 * n + 1, 100 * n + 2]
-    assert threading.active_count() < 200
+    assert len(set(threading.enumerate()) - earlier_threads) < 200
