@@ -12,7 +12,6 @@ A warm start differs from a cold one, so the following tests need the mark `cold
   stand-in, which passes the usual signals on to the program.
 - Tests that a seed repeats a run, since all programs hash texts alike, and share the addresses of objects.
 - Tests of the words that a site's censor lets through, since it learns them from the imported modules.
-- Tests that download from Hugging Face, or set its variables, since the server has imported it offline.
 
 If several tests share a fixture that starts programs, mark their whole file.
 """

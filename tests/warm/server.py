@@ -27,6 +27,7 @@ import warnings
 import weakref
 from typing import Any
 
+#: None of them may import a plugin of pytest, as transformers does: a forked pytest would warn, and fail.
 PACKAGES = [
     "numpy",
     "cryptography.hazmat.backends.openssl.backend",
@@ -42,7 +43,6 @@ PACKAGES = [
     "sklearn.neural_network",
     "threadpoolctl",
     "torchvision",
-    "transformers",
     "yaml",
 ]
 #: These modules import the parts of RoleML that most programs need. The last release must have them too.
@@ -76,7 +76,6 @@ MADV_COLLAPSE = 25
 
 def import_packages(roleml_folder: str) -> None:
     gc.disable()
-    os.environ["HF_HUB_OFFLINE"] = "1"  # it is read on import, and no test downloads a model
     for name in PACKAGES:
         if importlib.util.find_spec(name.partition(".")[0]):
             importlib.import_module(name)
