@@ -13,7 +13,6 @@ import hmac
 import logging
 import os
 import secrets
-import stat
 import threading
 import time
 from collections.abc import Callable
@@ -24,6 +23,7 @@ from typing import Any
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
+from roleml.shared.private_files import advice_to_make_private, is_private
 
 logger = logging.getLogger("roleml.messaging")
 
@@ -59,8 +59,8 @@ def load_key(file: str | os.PathLike[str] | None) -> bytes | None:
         path, origin = Path(file), f"pickle_key_file {file}"
         try:
             key = path.read_bytes().strip()
-            if stat.S_IMODE(path.stat().st_mode) & 0o077:
-                logger.warning("other users can read %s: chmod 600 %s", origin, path)
+            if not is_private(path):
+                logger.warning("other users can read %s: %s", origin, advice_to_make_private(path))
         except OSError as e:
             raise ValueError(f"{origin} cannot be read: {e.strerror}") from e
     if len(key) < MIN_KEY_BYTES:

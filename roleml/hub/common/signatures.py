@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.core.context import check_name
+from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import create_secret
 from roleml.shared.text_files import read_text
 from roleml.shared.usage import CommandError
@@ -45,7 +46,7 @@ def public_key(folder: Path, user: str) -> str:
             "that line in all copies of the file, or choose another name"
         )
     if not file.exists():
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_private_folder(folder)
         create_secret(file, f"{os.urandom(32).hex()}\n".encode())  # RFC 8032, 5.1.5
     return _private_key(file).public_key().public_bytes_raw().hex()
 

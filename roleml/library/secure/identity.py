@@ -12,6 +12,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
+from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import replace_secret, replace_text
 from roleml.shared.text_files import read_text
 
@@ -72,7 +73,7 @@ def write_keys(
     Raises:
         OSError, ValueError: the folder cannot be written, or `public.txt` is damaged.
     """
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_private_folder(folder)
     trusted = read_public(folder) if (folder / PUBLIC).exists() else {}
     new = [actor for actor in actors if actor not in trusted or actor in rotate]
     for actor in (*remove, *new):
