@@ -41,6 +41,18 @@ _QUOTED = re.compile(r"""'((?:\\.|[^'\\])*)'|"((?:\\.|[^"\\])*)\"""")
 _WORD = re.compile(r"""[^\s,;:()\[\]{}'"=?!]*[^\s,;:()\[\]{}'"=?!.]""")
 _NUMBER = re.compile(r"-?\d[\d.]*(e[-+]?\d+)?%?")
 _PATH = re.compile(r"(?<![\w.:/…])(?:/[^\s/'\",;:()]+)+/([^\s/'\",;:()]*)")
+#: Folders on Windows often have spaces, so each text before a further separator counts as a folder.
+_WINDOWS_PATH = re.compile(
+    r"""
+    (?: (?<![\w…]) (?:file:/+ | \\+[?.]\\+)? [A-Za-z]: (?:\\+ | /(?!/))  # a drive
+      | (?<![\w.\\…]) \\+ (?:[?.]\\+)? (?=\w[^\\/:*?"<>|\n]*\\)  # a network share or a root,
+        (?: (?<=\\\\) | (?![nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}) )  # but not an escape in a quoted string
+      | (?<![\w.:/…]) // (?=\w[\w.-]*/)  # a network share with slashes
+    )
+    (?: [^\\/:*?"<>|\n]+ [\\/]+ )*
+    """,
+    re.VERBOSE,
+)
 _RUN_OF_HIDDEN = re.compile(rf"{HIDDEN}(?:[^\w{HIDDEN}]*{HIDDEN})+")
 #: A longer text is cut, since it can only be a dump of values.
 MOST_CHARACTERS = 4000
@@ -49,7 +61,8 @@ _KEY = 2
 
 
 def without_paths(text: str) -> str:
-    """Return a text with only the last part of each absolute path."""
+    """Return a text with only the last part of each absolute path, in the form of Windows or of POSIX."""
+    text = _WINDOWS_PATH.sub(f"{HIDDEN}/", text)
     return _PATH.sub(rf"{HIDDEN}/\1", text)
 
 
@@ -207,8 +220,9 @@ class Censor:
 
     def text(self, text: str) -> str:
         """Return a text without cells and local paths."""
-        for path in sorted((key for key in self._data if "/" in key), key=len, reverse=True):
-            text = re.sub(rf"{re.escape(path)}(?![\w.])", Path(path).name.replace("\\", r"\\"), text)
+        for path in sorted((key for key in self._data if key != Path(key).name), key=len, reverse=True):
+            pattern = re.escape(path).replace(r"\\", r"[\\/]+")  # `repr` doubles a backslash
+            text = re.sub(rf"{pattern}(?![\w.])", Path(path).name.replace("\\", r"\\"), text)
         if self._is_exempt(text):
             return without_paths(text)
         with _phrases.lock:

@@ -153,3 +153,44 @@ def test_the_request_to_send_a_model_again_is_no_error_for_the_owner(tmp_path: P
 def test_the_wrapper_of_a_framework_counts_as_a_reader_of_cells(lenient: bool) -> None:
     text = "the rounds cannot keep the weights of {} positive; remove that argument"
     assert Censor(lenient=lenient).text(text.format(987654)) == text.format("…")
+
+
+@pytest.mark.parametrize(
+    "folder",
+    [
+        "C:\\Users\\jdoe\\ward\\",
+        "C:\\Users\\Jane O'Doe\\OneDrive - St. Mary's (old), 2\\",
+        "c:/Users/Jane Doe/",
+        "D:\\data/Jane Doe\\",
+        "D:\\",
+        "\\\\nas-3\\research share\\jdoe\\",
+        "\\\\records\\ward\\",
+        "//nas-3/share/jdoe/",
+        "\\\\?\\C:\\Users\\jdoe\\",
+        "\\\\?\\UNC\\nas-3\\share\\",
+        "\\Users\\jdoe\\",
+        "file:///C:/Users/Jane%20Doe/",
+    ],
+)
+@pytest.mark.parametrize("form", ["cannot use {}: denied", 'File "{}", line 3', "no {!r}", "{0!r} -> {0!r}"])
+def test_only_the_last_part_of_a_windows_path_leaves_the_site(folder: str, form: str) -> None:
+    text = form.format(f"{folder}a.csv")
+    expected = form.format("…/a.csv").replace("'", '"' if "'" in folder else "'")
+    assert module.without_paths(text) == expected
+    assert Censor(lenient=True).text(text) == expected
+    assert public_check_in(CheckIn(paused=text), Path("site").absolute()).paused == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "amqps://host/study/a",
+        "s://a/b",
+        "north/trainer: 3/4",
+        r"got 'a\nb\tc'",
+        r"b'\x00\x01\n'",
+        "7 // 2 / 3",
+    ],
+)
+def test_a_text_without_a_path_stays_as_it_is(text: str) -> None:
+    assert module.without_paths(text) == text
