@@ -6,6 +6,7 @@ can it become the newest one. So a power cut leaves the earlier model in use.
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
@@ -22,6 +23,7 @@ from roleml.hub.common.messages import from_mapping
 from roleml.library.conductor.fleet import check_model_name
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.newest_model import DELIVERED, MODEL_FOLDER, TRUSTED_CODE, set_newest_model
+from roleml.shared.file_names import check_plain_path
 from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.usage import CommandError
 
@@ -39,6 +41,7 @@ def delivered_folder(site_folder: Path, owner: str, name: str) -> Path:
 def check_offer(offer: Offer) -> None:
     """Raise ValueError unless an offer has just the files of a model, and all its names are safe as paths."""
     check_name("user", offer.owner)
+    check_plain_path(offer.owner)
     check_model_name(offer.name)
     if not (re.fullmatch("[0-9a-f]{32}", offer.digest) and MODEL_FOLDER.fullmatch(offer.key)):
         raise ValueError("the run's number or digest is malformed")
@@ -99,6 +102,8 @@ class DeliveredModels:
         replace_text(origin, json.dumps({"format": FORMAT, **asdict(replace(offer, files=files))}, indent=1))
         folder = self.folder_of(offer)
         folder.parent.mkdir(parents=True, exist_ok=True)
+        if offer.owner not in os.listdir(self._site_folder / DELIVERED):  # the file system ignores the case
+            raise OSError(errno.EEXIST, f"the models of another user are in the folder for {offer.owner}")
         origin.parent.rename(folder)
         for parent in folder.parents[:4]:
             sync_folder(parent)

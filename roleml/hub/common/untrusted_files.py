@@ -14,6 +14,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from roleml.shared.posix import has_posix
+
 #: Folders below this depth would exceed the limits for paths and for recursion.
 MOST_DEPTH = 12
 
@@ -22,6 +24,8 @@ def open_regular_file(folder: Path, name: str | Path) -> BinaryIO:
     """Open a file below a folder for reading. Raises OSError for a link on the way, or a special file."""
     if Path(name).is_absolute() or ".." in Path(name).parts:
         raise OSError(errno.EINVAL, "Not a file of the run", str(name))
+    if not has_posix():  # so there is no sandbox, and code that could swap a name has the owner's rights
+        return _open_without_links(folder, Path(name))
     with ExitStack() as stack:
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, descriptor)
@@ -31,6 +35,14 @@ def open_regular_file(folder: Path, name: str | Path) -> BinaryIO:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             raise OSError(errno.EINVAL, "Not a regular file", str(folder / name))
         return os.fdopen(os.dup(descriptor), "rb")
+
+
+def _open_without_links(folder: Path, name: Path) -> BinaryIO:
+    """Do the work of `open_regular_file` where a folder cannot be opened."""
+    file = folder.resolve() / name
+    if name.anchor or file.resolve(strict=True) != file or not file.is_file():
+        raise OSError(errno.EINVAL, "Not a regular file", str(folder / name))
+    return file.open("rb")
 
 
 def read_beginning(file: Path, nbytes: int) -> str:

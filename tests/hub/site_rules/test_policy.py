@@ -18,6 +18,7 @@ from roleml.hub.common.signatures import public_key
 from roleml.hub.common.submission import Study, Submission
 from roleml.hub.site_rules.policy import refusal_reason, with_local_paths
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
+from roleml.shared import file_names
 from roleml.shared.usage import CommandError
 from tests.hub.world import study, write
 from tests.programs import ROOT
@@ -294,3 +295,78 @@ def test_a_refusal_says_why_a_signature_has_not_helped(
     assert judged(submission, signed_only=True, **settings) == f"it only takes signed runs, {end}"
     assert judged(submission, works_for=["bob"]) == "it does not work for alice"
     assert judged(submission, works_for=["alice"], **settings) == ""
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "C:\\a.py",
+        "C:a.py",
+        "C:/a.py",
+        "\\a.py",
+        "/a.py",
+        "\\\\nas\\share\\a.py",
+        "..\\a.py",
+        "b\\..\\..\\a.py",
+    ],
+)
+def test_no_system_unpacks_a_file_that_would_leave_its_folder_on_windows(name: str) -> None:
+    for change in ({"files": {name: b""}}, {"used": {name: "a.py"}}):
+        with pytest.raises(ValueError, match="outside of its folder"):
+            Submission.unpack(Submission.of(replace(with_element(), **change)).pack())
+
+
+@pytest.mark.parametrize(
+    ("change", "weights", "reason"),
+    [
+        ({"files": {"aux.py": b""}}, {}, "device"),
+        ({"files": {"a.py:b": b""}}, {}, "stream"),
+        ({"files": {"a.py": b"", "A.py": b""}}, {}, "letter case"),
+        ({"name": "..\\study"}, {}, "outside of its folder"),
+        ({}, {f"{'0' * 32}/nul.json": b""}, "device"),
+    ],
+)
+def test_only_windows_rejects_files_that_it_cannot_store(monkeypatch, change, weights, reason) -> None:
+    packed = Submission.of(replace(with_element(), **change), weights=weights).pack()
+    monkeypatch.setattr(file_names, "PLATFORM", "linux")
+    Submission.unpack(packed)
+    monkeypatch.setattr(file_names, "PLATFORM", "win32")
+    with pytest.raises(ValueError, match=reason):
+        Submission.unpack(packed)
+
+
+@pytest.mark.parametrize(
+    ("element", "reason"),
+    [
+        ({"constructor_args": {"source": "C:\\Users\\jdoe\\other.csv"}}, "outside of the run's folder"),
+        ({"constructor_args": {"source": "d:other.csv"}}, "outside of the run's folder"),
+        ({"constructor_args": {"source": [{"file": " C:/other.png"}]}}, "outside of the run's folder"),
+        ({"constructor_args": {"files": {"C:/other.png": 1}}}, "outside of the run's folder"),
+        ({"serializer_destination": "C:/Users/jdoe/start.bat"}, "outside of the run's folder"),
+        ({"serializer_destination": "$run/D:start.bat"}, "outside of the run's folder"),
+        ({"serializer_destination": "$run/COM1"}, "device"),
+        ({"constructor_args": {"source": "CON"}}, "device"),
+        ({"constructor_args": {"test": "../photos/a.csv::$DATA"}}, "stream"),
+        ({"constructor_args": {"test": "../photos/a.csv."}}, "drops the dots"),
+        ({"constructor_args": {"test": "../photos/PATIEN~1.CSV"}}, "short name"),
+        (
+            {
+                "constructor_args": {
+                    "source": "../photos/a.csv",
+                    "test": 0.2,
+                    "target": "aux",
+                    "drop": "HDL:LDL",
+                }
+            },
+            "",
+        ),
+    ],
+)
+def test_an_unsigned_run_names_no_other_file_of_a_windows_site(monkeypatch, element, reason) -> None:
+    submission = Submission.of(with_element(**element))
+    monkeypatch.setattr(file_names, "PLATFORM", "linux")
+    assert judged(submission) == ""
+    monkeypatch.setattr(file_names, "PLATFORM", "win32")
+    verdict = judged(submission)
+    assert reason in verdict
+    assert bool(verdict) == bool(reason)
