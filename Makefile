@@ -7,7 +7,7 @@
 #   make test-brokers ROLEML_TEST_BROKERS="/srv/rabbitmq-4.3 amqp://user:password@host"
 #
 # The tests need RabbitMQ: tests/broker/fixtures.py describes how to choose one. `make test` installs Debian's, a
-# browser, and bubblewrap. `make unit` and `make test-code` need none of them.
+# browser, bubblewrap, and Node.js. `make unit` and `make test-code` need none of them.
 #
 # `make test` installs torch. Its default wheel on Linux contains CUDA (gigabytes). For the small CPU build, set
 # PIP_EXTRA_INDEX_URL to PyTorch's CPU index.
@@ -23,6 +23,9 @@ ARGS     ?=
 # What `make unit` runs by default: the runtime and the library, with one call of `federated.train` for each architecture.
 # It leaves out the folders whose tests run whole studies.
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
+UNIT     := --hypothesis-profile quick -m "not broker and not slow and not extra" --cold-starts
+# The folder of Wine and of CPython for Windows.
+WINDOWS  ?= .venv-windows
 # What runs with other versions than the pinned ones.
 PART     := tests/messaging tests/broker tests/library
 DIST     ?= dist
@@ -36,7 +39,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-gpu combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap lint format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-gpu test-windows combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -46,14 +49,13 @@ demo: $(VENV)/.demo ## train on real digits: five clients and a server in this p
 
 # Tests that need more than the extra `unit` installs have the mark `extra`: see tests/conftest.py.
 unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or torch (70 seconds)
-	@$(BIN)/python -m pytest --numprocesses 3 --hypothesis-profile quick -m "not broker and not slow and not extra" \
-	  --cold-starts $(TESTS) $(ARGS)
+	@$(BIN)/python -m pytest --numprocesses 3 $(UNIT) $(TESTS) $(ARGS)
 
 # tests/conftest.py says which tests have the mark `system`.
 test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
 
-test-system: $(VENV)/.compiled broker browser bubblewrap ## the tests that start brokers, programs or a browser
+test-system: $(VENV)/.compiled broker browser bubblewrap node ## the tests that start brokers, programs or a browser
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
@@ -66,11 +68,11 @@ wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit
 endef
 
 # tests/durations.py chooses the tests.
-check: $(VENV)/.dev broker browser bubblewrap ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
+check: $(VENV)/.dev broker browser bubblewrap node ## before a push: lint, the light test files, and the key tests of the others (17 minutes)
 	$(call lint_and_test,--check)
 
 # Both kinds of tests share one run of pytest, so that some compute while others wait.
-test: $(VENV)/.dev broker browser bubblewrap ## test-code, test-system and lint (an hour)
+test: $(VENV)/.dev broker browser bubblewrap node ## test-code, test-system and lint (an hour)
 	$(call lint_and_test)
 
 # After an installation, each process of the tests would compile the same packages. The tests report any errors.
@@ -80,6 +82,15 @@ $(VENV)/.compiled: $(VENV)/.dev
 test-gpu: $(VENV)/.dev ## run the checks of the imitated GPU on this machine's CUDA or MPS device
 	ROLEML_TEST_GPU=1 $(BIN)/python -m pytest -p tests.accelerator.target -W default \
 	  $(filter-out %/imitation_checks.py,$(wildcard tests/accelerator/*checks.py)) $(ARGS)
+
+# The first pytest runs on Windows. The second one runs on Linux, and starts programs on Windows.
+test-windows: $(WINDOWS)/.ready $(VENV)/.unit broker ## on Debian: set up Wine, and run the tests of `make unit` and a site on Windows
+	timeout --foreground 2h $(WINDOWS)/python -m pytest --numprocesses 2 $(UNIT) $(TESTS) $(ARGS) </dev/null; unit=$$?; \
+	ROLEML_TEST_WINDOWS=$(WINDOWS) $(BIN)/python -m pytest --cold-starts tests/windows $(ARGS) && exit $$unit
+
+$(WINDOWS)/.ready: pyproject.toml constraints.txt tests/windows/install.sh tests/windows/launcher.sh tests/windows/tools.txt
+	PYTHON='$(PYTHON)' tests/windows/install.sh $(WINDOWS)
+	@touch $@
 
 combinations: $(VENV)/.dev ## train with every pair of algorithm, merger, optimiser and updates (a quarter of an hour)
 	ROLEML_ALL_COMBINATIONS=1 $(BIN)/python -m pytest --numprocesses 2 tests/combinations tests/accelerator $(ARGS)
@@ -120,7 +131,7 @@ release: | $(BIN)/hatchling ## build the last commit as a wheel and a source pac
 	  sed "s/\.dev0\"/.dev$$commit\"/" roleml/__init__.py >version && mv version roleml/__init__.py
 	cd build/release && $(abspath $(BIN))/python -m hatchling build --directory $(abspath $(DIST))
 
-test-brokers: $(VENV)/.dev broker ## run the broker tests on each of ROLEML_TEST_BROKERS (server folders or URLs)
+test-brokers: $(VENV)/.dev broker node ## run the broker tests on each of ROLEML_TEST_BROKERS (server folders or URLs)
 	@set -f; failed=; for broker in $$(echo "$${ROLEML_TEST_BROKERS:-/}" | tr , ' '); do \
 	  name=$$(echo "$$broker" | sed 's,//.*@,//,'); echo "== $$name"; \
 	  ROLEML_TEST_BROKER="$$broker" $(BIN)/python -m pytest -m broker $(ARGS) || failed="$$failed $$name"; \
@@ -154,7 +165,13 @@ browser: | broker ## install Debian's chromium for the tests of web pages, if th
 bubblewrap: | browser ## install Debian's bubblewrap for the tests of the sandbox, if there is none (needs root)
 	@tests/install-bubblewrap.sh || true
 
-lint: $(VENV)/.dev ## ruff and mypy --strict
+node: ## install Debian's Node.js if there is none (needs root), and the packages of examples/node
+	@tests/install-node.sh || true
+
+lint-node: node ## the linter and the type checker of examples/node
+	npm --prefix examples/node run --silent lint
+
+lint: $(VENV)/.dev lint-node ## ruff, mypy --strict, and lint-node
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -198,7 +215,7 @@ schema: $(VENV)/.dev ## write the generated pages of the manual: keys, schema, e
 	$(BIN)/python docs/tools/generate.py
 
 clean: ## delete .venv, caches and build output, but not runs/
-	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants
+	rm -rf $(VENV) $(VENV)-bench $(VENV)-nvflare .venv-unit* .venv-newest .venv-oldest $(WINDOWS) build dist docs/_build docs/errors docs/repository .mypy_cache .ruff_cache .pytest_cache .hypothesis .mutants examples/node/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A stamp per set of packages: a second run finds it newer than the versions and starts at once. The build backend

@@ -20,6 +20,8 @@ EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tens
 EXTRA += ["datasets", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
 EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
+#: Windows does not even import a file whose tests all have the mark `posix`.
+ONLY_POSIX = re.compile(r"^pytestmark = .*\bpytest\.mark\.posix\b", re.MULTILINE)
 
 #: A test gets the mark `system` if it needs a broker, has one of these fixtures, or its file has one of these
 #: names at the top level. Another test whose subject is a program needs the mark written out.
@@ -37,6 +39,9 @@ pytest_plugins = [
     "tests.warm.fixtures",
 ]
 
+# These tests need Wine, so they run only if their folder is named, as by `make test-windows`.
+collect_ignore = ["windows"]
+
 os.environ.setdefault("MPLBACKEND", "Agg")
 # Several tests run at the same time. With more threads, torch wastes most of the processor's time on waiting.
 os.environ["OMP_NUM_THREADS"] = "1"
@@ -52,7 +57,8 @@ for variable in ("MAKEFLAGS", "MAKEOVERRIDES", "ARGS"):  # the make of a test wo
 # Shells make background programs ignore SIGINT, and nohup makes them ignore SIGHUP. Child processes would
 # inherit this, but tests send them these signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-signal.signal(signal.SIGHUP, signal.SIG_DFL)
+if sys.platform != "win32":
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # pytest-timeout limits the time of a test. A deadline for single examples would fail on a busy machine.
 settings.register_profile("roleml", deadline=None, print_blob=True)
@@ -64,12 +70,16 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "slow: takes seconds, so `make unit` leaves it out")
     config.addinivalue_line("markers", "extra: needs a package that the extra `unit` does not install")
     config.addinivalue_line("markers", "system: starts a broker, a program or a browser")
+    config.addinivalue_line("markers", "posix: tests something that Windows lacks, or that is refused there")
     if without_extra(config):
         sys.meta_path.insert(0, WithoutExtra())
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
-def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    if sys.platform == "win32":
+        config.hook.pytest_deselected(items=[test for test in items if test.get_closest_marker("posix")])
+        items[:] = [test for test in items if not test.get_closest_marker("posix")]
     for test in items:
         starts_programs = SYSTEM_FIXTURES & set(test.fixturenames) or vars(test.module).keys() & SYSTEM_NAMES
         if starts_programs or test.get_closest_marker("broker"):
@@ -90,10 +100,14 @@ def without_extra(config: pytest.Config) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the files that import packages of other extras, if tests that need these are not wanted."""
-    if not without_extra(config) or collection_path.suffix != ".py":
+    """Leave out the files that need POSIX on Windows, and those that need other extras in `make unit`."""
+    is_windows = sys.platform == "win32"
+    if collection_path.suffix != ".py" or not (is_windows or without_extra(config)):
         return None
-    return bool(IMPORTS_EXTRA.search(collection_path.read_text(encoding="utf-8"))) or None
+    source = collection_path.read_text(encoding="utf-8")
+    if is_windows and ONLY_POSIX.search(source):
+        return True
+    return bool(without_extra(config) and IMPORTS_EXTRA.search(source)) or None
 
 
 @contextlib.contextmanager

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 import signal
 import tracemalloc
 from collections.abc import Callable, Iterator
@@ -104,7 +103,10 @@ def test_bodies_beyond_the_limit_use_memory_until_files_are_freed(monkeypatch: p
     assert receive(MODEL).file is not None
 
 
+@pytest.mark.posix
 def test_a_write_that_fails_within_a_chunk_loses_nothing() -> None:
+    import resource
+
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     assert signal.getsignal(signal.SIGXFSZ) is signal.SIG_IGN
     spool._has_warned = True  # the limit would also hold for the file that captures the log

@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import ctypes
-import fcntl
 import gc
 import importlib
 import importlib.util
@@ -26,6 +25,9 @@ import types
 import warnings
 import weakref
 from typing import Any
+
+if sys.platform != "win32":  # tests/garbage.py imports this module everywhere
+    import fcntl
 
 #: None of them may import a plugin of pytest, as transformers does: a forked pytest would warn, and fail.
 PACKAGES = [

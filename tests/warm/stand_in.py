@@ -29,7 +29,8 @@ CLOCK_START = "virtual/start.py"
 IMITATED_VARIABLES = {"PYTHONDONTWRITEBYTECODE", "PYTHONPATH", "PYTHONUNBUFFERED"}
 #: It imitates these only with the given value.
 IMITATED_VALUES = {"PYTHONIOENCODING": "utf-8:replace", "PYTHONWARNINGS": "error"}
-SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
+if sys.platform != "win32":  # pytest reads the names above there too
+    SIGNALS = [signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2]
 
 
 def choose_server(folder: str, arguments: list[str]) -> str | None:

@@ -19,7 +19,7 @@ from roleml.shared.interruptions import Interruptions, StopSignals
 from tests.actors import DEADLINE_S, Probe, in_thread, wait_until
 from tests.forking_roles import FORK, Buffer, in_fork
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+pytestmark = [pytest.mark.posix, pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")]
 
 LOCKS = (type(threading.Lock()), type(threading.RLock()), threading.Condition)
 
