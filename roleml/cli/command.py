@@ -8,6 +8,7 @@ from collections.abc import Callable
 from importlib.util import find_spec
 from typing import Any
 
+from roleml.shared.extras import install_command
 from roleml.shared.units import counted
 from roleml.shared.usage import INTERRUPTED, CommandError, notes, reading
 
@@ -34,7 +35,7 @@ def can_plot() -> bool:
 def require_plots() -> None:
     """Raise CommandError if matplotlib is not installed."""
     if not can_plot():
-        raise CommandError("plots need matplotlib: pip install 'roleml[plot]'")
+        raise CommandError(f"plots need matplotlib: {install_command('plot')}")
 
 
 def at_least(minimum: int) -> Callable[[str], int]:

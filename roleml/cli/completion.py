@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.cli.explain.pages import codes
 from roleml.cli.parsing import Parser
+from roleml.shared.extras import install_command
 from roleml.shared.usage import CommandError
 
 DESCRIPTION = """\
@@ -44,7 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         import shtab
     except ModuleNotFoundError as error:
-        raise CommandError("completion needs shtab: pip install 'roleml[completion]'") from error
+        raise CommandError(f"completion needs shtab: {install_command('completion')}") from error
     root = arguments.root_parser
     for action in _actions(root):
         if action.metavar in ("CONFIG", "FILE"):

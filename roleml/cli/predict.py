@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import shlex
 import shutil
 import sys
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ from typing import IO, TYPE_CHECKING, Any
 from roleml.cli.flags import add_flags, given_flags
 from roleml.shared.extras import missing_extra
 from roleml.shared.printable import printable, write_rows
+from roleml.shared.shell import quote_word
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def _write(arguments: argparse.Namespace, file: IO[str]) -> None:
             )
             raise CommandError(f"{printable(str(error))}, to federated.load in Python{hint}") from error
         advice = (
-            f"if you trust it, add --{error.option.replace('_', '-')} {printable(shlex.quote(error.name))}"
+            f"if you trust it, add --{error.option.replace('_', '-')} {printable(quote_word(error.name))}"
         )
         if error.option == "model" and (newest_model_in(folder) / TRUSTED_CODE).is_dir():
             advice = "if your own site has stored this model, add --trust-code"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import shlex
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -14,6 +13,7 @@ from roleml.cli.watching import add_recording, add_tracking, write_report
 from roleml.hosting.foreground import NO_BROKER, ending, tell
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import fitted
+from roleml.shared.shell import join_words
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -221,7 +221,7 @@ def carry_out(experiment: Experiment, arguments: argparse.Namespace) -> int:
             print(summaries.summary(outcome))
         else:
             print(
-                fitted(summaries.summary(outcome, shlex.join(["roleml", *arguments.words_given])), sys.stdout)
+                fitted(summaries.summary(outcome, join_words(["roleml", *arguments.words_given])), sys.stdout)
             )
     return 0
 

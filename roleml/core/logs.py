@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Literal
 
 from roleml.core.context import Context
-from roleml.shared.printable import printable
+from roleml.shared.files_in_use import is_in_use
+from roleml.shared.printable import encodable, printable
 from roleml.shared.suggestions import did_you_mean
 from roleml.shared.tracebacks import with_frames
 
@@ -118,7 +119,7 @@ class _Console(Sink):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            sys.stdout.write(self.format(record) + "\n")
+            sys.stdout.write(encodable(self.format(record), sys.stdout) + "\n")
             sys.stdout.flush()
         except Exception:  # noqa: BLE001  # as in every handler: logging must not break the logging code
             self.handleError(record)
@@ -140,6 +141,14 @@ class _File(RotatingFileHandler, Sink):
         self._delete_oldest()
 
     def doRollover(self) -> None:  # noqa: N802  # the name in the standard library
+        current = Path(self.baseFilename)
+        if sys.platform == "win32":
+            if self.stream:
+                self.stream.close()
+                self.stream = None  # type: ignore[assignment]  # the next record opens the file again
+            # A rollover that failed halfway would delete a part with each record, so let the file grow.
+            if any(map(is_in_use, [current, *(Path(f"{current}.{number}") for number in range(1, PARTS))])):
+                return
         super().doRollover()
         self._delete_oldest()
 
@@ -168,7 +177,8 @@ class _File(RotatingFileHandler, Sink):
         for number, file in enumerate(newest_first, 2):  # the current file is the first
             kept += file.stat().st_size
             if kept > self._keep_bytes or number > MOST_FILES:
-                file.unlink(missing_ok=True)
+                with suppress(PermissionError):  # a program on Windows has it open; the next rollover retries
+                    file.unlink(missing_ok=True)
 
 
 class _Warnings(Sink):

@@ -37,6 +37,7 @@ from roleml.runs.run import Run, set_aside
 from roleml.runs.saved_progress import HOW_TO_SAVE, SavedProgress, saved_progress
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at
+from roleml.shared.files_in_use import delete_file, rename
 from roleml.shared.named import with_current_name
 
 logger = logging.getLogger("roleml.simulation")
@@ -281,9 +282,9 @@ def move_back(archive: Path, folder: Path, keep: Collection[Path]) -> Path | Non
     """
     with locked(folder):
         earlier = set_aside(folder, keep)
-        (archive / LOCK).unlink(missing_ok=True)
+        delete_file(archive / LOCK)
         for entry in list(archive.iterdir()):
-            entry.replace(folder / entry.name)
+            rename(entry, folder / entry.name)
         archive.rmdir()
     return earlier
 

@@ -12,7 +12,6 @@ has validated the run, and each site has its own checkpoints.
 from __future__ import annotations
 
 import logging
-import os
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
@@ -50,8 +49,10 @@ from roleml.runs.settings import replaced, settings
 from roleml.runs.tracking import require_trackers, tracked
 from roleml.runs.user_code import own_code
 from roleml.shared.collections.nested import value_at
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.garbage import resume_full_collections
 from roleml.shared.importing import importing_from
+from roleml.shared.paths import relative_path
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import YAMLError, load_yaml, save_yaml
@@ -150,7 +151,7 @@ def begin_run(experiment: Experiment, folder: Path | None = None) -> Run:
                 run.details[RESUME_WARNING] = warning
             checkpoints = experiment.checkpoint_folder(run.folder)
             if checkpoints is not None:
-                run.details["checkpoint"] = os.path.relpath(checkpoints, run.folder.parent)
+                run.details["checkpoint"] = relative_path(checkpoints, run.folder.parent)
             if start.resumes and continued_folder is None:
                 run.details["starts_from"] = (start.saved and start.saved.run) or "a checkpoint"
                 run.details["after"] = start.after()
@@ -227,7 +228,7 @@ def end_run(
     `description` is the content of that file, from `describe_model`, or None.
     """
     run.result = outcome.result
-    (run.folder / PREDICTOR).unlink(missing_ok=True)  # it describes an earlier model
+    delete_file(run.folder / PREDICTOR)  # it describes an earlier model
     if description is not None:
         save_predictor(experiment, run.folder, description)
     if value_at(run.details, OPTIONS, "test_only"):  # it saves no model that would name the classes
@@ -284,7 +285,7 @@ def _prepare_for_actors(experiment: Experiment, run: Run | None) -> Experiment:
             current = start.settings_to_store()
             prepared = start.experiment_with_stored_split()
             if run is not None:
-                parent = os.path.relpath(run.folder.parent, start.folder)
+                parent = relative_path(run.folder.parent, start.folder)
                 current = replace(current, run=run.id, parent=parent, after=run.details.get("after", ()))
             start.decisions_with_split(prepared).write(start.folder)
             current.write(start.folder)  # last, since it tells whether an earlier version has begun the run

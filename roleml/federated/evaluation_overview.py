@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from roleml.runs.folder import PAGE
 from roleml.runs.notes import Line, RunNotes
 from roleml.runs.reading.scores import Scores
 from roleml.runs.result_lines import as_table
+from roleml.shared.paths import relative_path
 from roleml.shared.units import counted
 
 
@@ -30,7 +30,7 @@ class EvaluationOverview(Overview):
         data = self.plan.data
         assert data is not None
         yield "data", f"{data.size('all'):,} {data.source.noun} of {counted(self.plan.clients, 'client')}"
-        yield "model", f"that of {os.path.relpath(str(self.plan.options.start_from))}, which is not trained"
+        yield "model", f"that of {relative_path(str(self.plan.options.start_from))}, which is not trained"
         yield from self._accelerator_lines()
         note = unused_options_note(self.plan.given)
         if note:
@@ -44,5 +44,5 @@ class EvaluationOverview(Overview):
     def summary(self, outcome: Outcome, command: str | None = None) -> str:
         """Return the text to print after the test: its scores with their intervals, and its report."""
         assert outcome.run is not None
-        report = ("report", os.path.relpath(outcome.run.folder / PAGE))
+        report = ("report", relative_path(outcome.run.folder / PAGE))
         return as_table([*self._result_lines(outcome), report])

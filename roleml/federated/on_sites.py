@@ -42,6 +42,7 @@ from roleml.runs.statistics.result import Statistics
 from roleml.shared.collections.nested import value_at
 from roleml.shared.named import as_plain, with_objects
 from roleml.shared.output import fitted
+from roleml.shared.paths import relative_path
 from roleml.shared.printable import printable
 from roleml.shared.usage import CommandError
 
@@ -124,7 +125,7 @@ class HubCall:
         run = Run.read(stored.folder)
         if BEST_SO_FAR in run.details and any(run.folder.glob("model.*")):
             raise _error_of(
-                view, f"to continue from its best model: start_from={os.path.relpath(run.folder)!r}"
+                view, f"to continue from its best model: start_from={relative_path(run.folder)!r}"
             )
         raise _error_of(view)
 
@@ -147,9 +148,7 @@ class HubCall:
         run = replace(stored.description, folder=stored.folder.absolute())
         if stored.statistics is not None:
             statistics = replace(stored.statistics, folder=run.folder)
-            files = as_table(
-                [*data_set_lines(stored.result.sites), ("page", os.path.relpath(statistics.page))]
-            )
+            files = as_table([*data_set_lines(stored.result.sites), ("page", relative_path(statistics.page))])
             self._print(f"\n{statistics}\n\n{files}")
             return statistics
         summary = as_table([*summary_lines(stored), *_next_step_lines(run)])
@@ -211,7 +210,7 @@ def _load_model(run: Run, options: Mapping[str, Any]) -> Predictor:
 
 def _next_step_lines(run: Run) -> Iterator[Line]:
     """Yield the summary lines with a downloaded run's report and model, and how to train it further."""
-    folder = os.path.relpath(run.folder)
+    folder = relative_path(run.folder)
     yield "report", os.path.join(folder, PAGE)
     files = list(run.folder.glob("model.*"))
     yield from (("model", os.path.join(folder, file.name)) for file in files)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import os
-import shlex
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import AbstractContextManager
@@ -62,7 +61,9 @@ from roleml.runs.reading.scores import Basis, Scores
 from roleml.runs.result_lines import as_table, cost_lines, format_scores, score_lines
 from roleml.shared.importing import importing_from
 from roleml.shared.named import UNSAVED, Named
+from roleml.shared.paths import relative_path
 from roleml.shared.running_passes import WaitingMeter
+from roleml.shared.shell import join_words, quote_word, split_command, with_variable
 from roleml.shared.units import counted, size
 from roleml.simulation.worker_processes.auto import (
     useful_workers,
@@ -490,7 +491,7 @@ class Overview:
         `command` is the command line that started the run, or None for a call from Python.
         """
         assert outcome.run is not None
-        folder = os.path.relpath(outcome.run.folder)
+        folder = relative_path(outcome.run.folder)
         options = self.plan.options
         if folder.startswith(os.pardir):
             folder = str(outcome.run.folder)
@@ -540,7 +541,7 @@ class Overview:
         if Path(folder).parent == RUNS:
             others = str(RUNS)
         else:
-            others = f"{shlex.quote(folder)} OTHER_RUN"
+            others = f"{quote_word(folder)} OTHER_RUN"
         yield "compare", f"roleml compare {others}"
 
     def _suggested_loader_workers(self, outcome: Outcome) -> int | None:
@@ -602,10 +603,10 @@ class Overview:
             words += ["--client", client]
         if model:
             words += ["--model", model]
-        line = shlex.join(words)
-        import_folder = os.path.relpath(self.plan.folder)
+        line = join_words(words)
+        import_folder = relative_path(self.plan.folder)
         if model and import_folder != os.curdir:
-            return f"PYTHONPATH={shlex.quote(import_folder)} {line}"
+            return with_variable("PYTHONPATH", import_folder, line)
         return line
 
 
@@ -633,7 +634,7 @@ def _command_with_options(command: str | None, options: Mapping[str, Any]) -> st
     """
     if command is None:
         return "the same call with " + ", ".join(f"{name}={value!r}" for name, value in options.items())
-    words = shlex.split(command)
+    words = split_command(command)
     for name, value in options.items():
         flag = f"--{name.replace('_', '-')}"
         if value is True:
@@ -644,7 +645,7 @@ def _command_with_options(command: str | None, options: Mapping[str, Any]) -> st
             words = [*_remove_flags(words, spellings), flag, str(value)]
         else:
             words = [*_remove_flags(words, ("--set",), f"{name}="), "--set", f"{name}={value}"]
-    return shlex.join(words)
+    return join_words(words)
 
 
 def _remove_flags(words: list[str], flags: tuple[str, ...], value_prefix: str = "") -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from roleml.library.trees.scoring import score_sums, scores_of
 from roleml.runs.notes import Line
 from roleml.runs.result_lines import as_table
 from roleml.runs.statistics.result import Statistics
+from roleml.shared.paths import relative_path
 
 
 def overview_of(experiment: Validated | Experiment, output: Path | None = None) -> Overview:
@@ -85,7 +85,7 @@ class _StatisticsOverview(_TabularOverview):
         statistics = Statistics.of(outcome.result, outcome.run.folder)
         if statistics is None:  # after other commands
             return outcome.summary()
-        page = Path(min(os.path.relpath(statistics.page), str(statistics.page), key=len))
+        page = Path(min(relative_path(statistics.page), str(statistics.page), key=len))
         files = [("page", str(page)), ("figures", f"{page.with_suffix('.json')}, and .csv")]
         return f"\n{statistics}\n\n{as_table([*self._result_lines(outcome), *files])}"
 

@@ -7,7 +7,9 @@ import sys
 from collections.abc import Sequence
 from typing import TextIO
 
-from roleml.shared.output import drop, underneath
+from roleml.shared.output import drop, is_closed_pipe, underneath
+from roleml.shared.posix import has_posix
+from roleml.shared.printable import encodable
 
 WIDEST_NAME = 20
 LONGEST_LINE_BYTES = 64 * 1024
@@ -51,15 +53,19 @@ class Console:
         stream = underneath(self._stream or sys.stdout)
         prefix = self._prefix(name, stream)
         try:
-            stream.write("".join(f"{prefix}{shown(line)}\n" for line in lines))
+            stream.write(encodable("".join(f"{prefix}{shown(line)}\n" for line in lines), stream))
             stream.flush()
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_closed_pipe(error):
+                raise
             self.closed = True
             drop(stream)
 
     def _prefix(self, name: str, stream: TextIO) -> str:
         text = f"{name:<{self._width}} | "
-        if not stream.isatty() or "NO_COLOR" in os.environ:
+        # The classic console of Windows would show the escapes. Windows Terminal sets WT_SESSION.
+        has_colors = has_posix() or "WT_SESSION" in os.environ
+        if not (stream.isatty() and has_colors) or "NO_COLOR" in os.environ:
             return text
         return f"\x1b[{self._colors.get(name, 0)}m{text}\x1b[0m"
 

@@ -20,7 +20,7 @@ from roleml.core.executions import STOP_TIMEOUT_S
 from roleml.hosting.launch import Launch, Profiling, broker_chosen
 from roleml.hosting.ready_file import present_while
 from roleml.shared.errors import RoleMLError
-from roleml.shared.extras import missing_extra
+from roleml.shared.extras import install_command, missing_extra
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.output import fitted
 from roleml.shared.printable import printable
@@ -60,7 +60,7 @@ WRONGLY_ASKED = 2
 NO_BROKER = 3
 """The broker cannot be reached, or rejects the actor."""
 
-VIZTRACER_HINT = "profiling needs viztracer: pip install 'roleml[profiling]'"
+VIZTRACER_HINT = f"profiling needs viztracer: {install_command('profiling')}"
 
 logger = logging.getLogger("roleml.actor")
 

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.system_errors import explain, require_writable
 
 logger = logging.getLogger("roleml.actor")
@@ -19,7 +20,7 @@ def prepare_ready_file(file: Path) -> None:
     """Make the folder, and remove the file of an earlier process. Raises OSError if it cannot be written."""
     require_writable(file.parent)
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.unlink(missing_ok=True)
+    delete_file(file)
 
 
 @contextlib.contextmanager
@@ -51,7 +52,7 @@ def _show(file: Path, *, ready: bool) -> None:
 
     try:
         if not ready:
-            file.unlink(missing_ok=True)
+            delete_file(file)
         elif not file.exists():
             file.touch()
     except OSError as error:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.runs.settings import settings
+from roleml.shared.files_in_use import delete_file, rename
 from roleml.shared.replacing import replacing
 
 
@@ -40,7 +41,7 @@ class EarlierFiles:
         backup = self._backup_path(file)
         if backup.exists():
             try:
-                backup.replace(file)
+                rename(backup, file)
             except OSError:  # a file that is mounted into a container
                 shutil.copyfile(backup, file)
         self.discard(file)
@@ -48,7 +49,7 @@ class EarlierFiles:
     def discard(self, file: Path) -> None:
         """Delete the backup of a file, and the hidden backup folder if it is then empty."""
         with suppress(OSError):  # the folder has other files, or is not there
-            self._backup_path(file).unlink(missing_ok=True)
+            delete_file(self._backup_path(file))
             self._backup_path(file).parent.rmdir()
 
     def kept_in(self, folder: Path) -> list[Path]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import shutil
 import time
 from collections.abc import Collection
 from pathlib import Path
 
+from roleml.shared.files_in_use import move
 from roleml.shared.replacing import replace_text
 
 __all__ = [
@@ -125,7 +125,7 @@ def move_run(folder: Path, suffix: str, span: tuple[float, float], keep: Collect
             continue
         written = not is_project and span[0] <= entry.lstat().st_mtime <= span[1] and not _has_runs(entry)
         if entry.name in _ROLEML_FILES or written:
-            shutil.move(entry, target / entry.name)
+            move(entry, target / entry.name)
     return target
 
 

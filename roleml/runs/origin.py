@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import platform
-import shlex
 import subprocess
 import sys
 import zipfile
@@ -20,6 +19,7 @@ from roleml.shared.build import build_id
 from roleml.shared.module_files import files_in
 from roleml.shared.printable import without_passwords
 from roleml.shared.replacing import replacing
+from roleml.shared.shell import join_words
 
 _PACKAGES = ("numpy", "scikit-learn", "torch", "torchvision", "transformers", "peft", "xgboost")
 _GIT_TIMEOUT_S = 10.0
@@ -30,7 +30,7 @@ def command_line() -> str:
     program, *arguments = sys.argv or [""]
     path = Path(program)
     name = path.parent.name if path.name == "__main__.py" else path.name
-    return without_passwords(shlex.join([name, *arguments]))
+    return without_passwords(join_words([name, *arguments]))
 
 
 def versions() -> dict[str, str]:

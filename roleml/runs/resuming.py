@@ -21,6 +21,7 @@ from roleml.runs.run import Run
 from roleml.runs.settings import Setting
 from roleml.shared.collections.nested import value_at
 from roleml.shared.named import UNSAVED
+from roleml.shared.paths import relative_path
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -77,7 +78,7 @@ class Saved:
         if not self.run or not parent.is_dir():
             return None
         for run in runs_in(parent):
-            if run.id == self.run and run.details.get("checkpoint") == os.path.relpath(folder, parent):
+            if run.id == self.run and run.details.get("checkpoint") == relative_path(folder, parent):
                 return run
         return None
 

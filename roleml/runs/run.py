@@ -30,6 +30,7 @@ from roleml.runs.folder import (
 from roleml.runs.json_values import plain
 from roleml.runs.lock import is_abandoned, locked
 from roleml.shared.collections.nested import value_at
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.replacing import replace_text
 from roleml.shared.tracebacks import with_frames
 from roleml.shared.usage import CommandError, reading
@@ -152,7 +153,7 @@ class Run:
                 run.settings = plain(settings)
             run.resumed.append(run._record_origin(sources, modules))
             run.save()
-            (folder / OUTCOME).unlink(missing_ok=True)
+            delete_file(folder / OUTCOME)
             run._held = stack.pop_all()
         return run
 

@@ -21,6 +21,7 @@ from roleml.runs.folder import RUN, RUNS
 from roleml.runs.reading.curves import Curves
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
+from roleml.shared.extras import install_command
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import VIRTUAL_EPOCH_S
 
@@ -59,7 +60,7 @@ def require_trackers(names: Sequence[str]) -> None:
     """Raise CommandError if the package of a tracker is not installed."""
     for name in names:
         if find_spec(_MODULES[name]) is None:
-            raise CommandError(f"the tracker {name} is not installed: pip install 'roleml[{name}]'")
+            raise CommandError(f"the tracker {name} is not installed: {install_command(name)}")
 
 
 def prepare_trackers(names: Sequence[str]) -> None:

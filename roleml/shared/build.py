@@ -66,6 +66,6 @@ def _commit_of_checkout(folder: Path) -> str:
 
     command = ["git", "-C", str(folder), "rev-parse", "HEAD"]
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout.strip()
+        return subprocess.run(command, capture_output=True, timeout=10, check=True).stdout.decode().strip()
     except (OSError, subprocess.SubprocessError):
         return ""

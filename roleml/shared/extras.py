@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
+from roleml.shared.shell import quote_word
+
 TRAINING_PACKAGES = {"numpy": "numpy", "scipy": "scipy", "sklearn": "scikit-learn"}
 """The package of each module that comes with RoleML, unless only the runtime was installed."""
 
@@ -41,6 +43,12 @@ EXTRAS = {
 """The smallest extra for each module."""
 
 
+def install_command(*extras: str) -> str:
+    """Return the command that installs these extras."""
+    requirement = f"roleml[{','.join(extras)}]"
+    return f"pip install {quote_word(requirement)}"
+
+
 def training_packages_advice() -> str | None:
     """Return advice on how to install all missing `TRAINING_PACKAGES`, or None if none is missing."""
     missing = [package for module, package in TRAINING_PACKAGES.items() if find_spec(module) is None]
@@ -58,4 +66,4 @@ def missing_extra(error: BaseException) -> str | None:
         return training_packages_advice()
     if error.name not in EXTRAS:
         return None
-    return f"{error.name} is not installed: pip install 'roleml[{EXTRAS[error.name]}]'"
+    return f"{error.name} is not installed: {install_command(EXTRAS[error.name])}"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import io
 import logging
 import os
 import re
@@ -13,18 +15,21 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import Any, TextIO, cast
 
-from roleml.shared.printable import printable
+from roleml.shared.posix import has_posix
+from roleml.shared.printable import encodable, printable
 
 NOBODY_READS = 141
 """The exit code that shells report for a program ended by SIGPIPE."""
 
-_COMMAND = re.compile(r"(\w+=\S+ )?roleml ")
+_COMMAND = re.compile(r"""(\w+=\S+ |\$env:\w+=".*"; )?roleml """)
 _SHELL_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 
 
 def can_draw(stream: TextIO) -> bool:
     """Tell whether rich is installed, and the stream is a terminal with a movable cursor."""
-    if not stream.isatty() or os.environ.get("TERM", "") in ("", "dumb"):
+    terminal = os.environ.get("TERM", "")
+    is_unknown = not terminal and has_posix()  # the consoles of Windows do not set the variable
+    if not stream.isatty() or is_unknown or terminal == "dumb":
         return False
     return find_spec("rich") is not None
 
@@ -32,10 +37,10 @@ def can_draw(stream: TextIO) -> bool:
 def fitted(text: str, stream: TextIO) -> str:
     """Return a text whose lines break between words, if the stream is a terminal that is too narrow.
 
-    The row of a table continues in its second column. A command continues after a backslash.
-    Control characters are escaped.
+    The row of a table continues in its second column. A command continues after a backslash, or stays whole
+    on Windows. Control characters are escaped, as are characters that the stream cannot encode.
     """
-    text = printable(text, indent="")
+    text = encodable(printable(text, indent=""), stream)
     if not stream.isatty():
         return text
     width = shutil.get_terminal_size().columns
@@ -48,6 +53,8 @@ def _broken(line: str, width: int) -> str:
     start, rest = label[0], line[label.end() :]
     is_row = bool(start.strip())
     is_command = is_row and _COMMAND.match(rest) is not None
+    if is_command and not has_posix():  # PowerShell and cmd.exe continue a line in different ways
+        return line
     indent = " " * (len(start) if is_row and len(start) <= width // 3 else len(line) - len(line.lstrip()) + 2)
     end = " \\" if is_command else ""
     first, *words = (_SHELL_WORD.findall(rest) if is_command else rest.split()) or [""]
@@ -86,6 +93,23 @@ def showing_progress(shown: bool = True) -> Iterator[None]:
         logger.propagate = propagate
 
 
+def use_utf8_streams() -> None:
+    """Give redirected standard streams the encoding UTF-8 on Windows, unless the user has chosen one.
+
+    With Python's default, which is the code page, a table of predictions could not have Polish classes.
+    """
+    if has_posix() or os.environ.get("PYTHONIOENCODING"):
+        return
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
+
+
+def is_closed_pipe(error: OSError) -> bool:
+    """Return True if a write has failed because the reader has gone. Windows reports that as EINVAL."""
+    return isinstance(error, BrokenPipeError) or (error.errno == errno.EINVAL and not has_posix())
+
+
 def drop(stream: TextIO) -> None:
     """Discard all further output to the stream, including its buffer."""
     # otherwise, the interpreter would report an error when it flushes the stream at exit
@@ -106,14 +130,18 @@ class _Lasting:
     def write(self, text: str) -> int:
         try:
             return self.stream.write(text)
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_closed_pipe(error):
+                raise
             self._leave()
             return len(text)
 
     def flush(self) -> None:
         try:
             self.stream.flush()
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_closed_pipe(error):
+                raise
             self._leave()
 
     def _leave(self) -> None:
@@ -123,7 +151,7 @@ class _Lasting:
 
 
 def underneath(stream: TextIO) -> TextIO:
-    """Return the original stream, which raises BrokenPipeError if its reader has gone."""
+    """Return the original stream, which raises an error if its reader has gone."""
     return stream.stream if isinstance(stream, _Lasting) else stream
 
 

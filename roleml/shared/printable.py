@@ -31,6 +31,17 @@ def printable(text: str, *, indent: str | None = None) -> str:
     return "".join(map(_shown, text))
 
 
+def encodable(text: str, stream: IO[str]) -> str:
+    r"""Return the text with an escape, such as ``\u03b3``, for each character that a stream cannot encode.
+
+    On Windows, output that goes to a file or a pipe has a code page with only 256 characters.
+    """
+    encoding = getattr(stream, "encoding", None)
+    if text.isascii() or not isinstance(encoding, str):
+        return text
+    return text.encode(encoding, "backslashreplace").decode(encoding)
+
+
 def as_cell(text: str) -> str:
     """Return the text for a CSV file. It gets an apostrophe if a spreadsheet would run it as a formula."""
     text = printable(text)

@@ -10,6 +10,9 @@ from contextlib import contextmanager, suppress
 from os import urandom  # the real one: a simulation may replace it to seed its noise
 from pathlib import Path
 
+from roleml.shared.files_in_use import delete_file, move, rename
+from roleml.shared.private_files import make_private
+
 _LONGEST_NAME_BYTES = 200
 #: the answers of a file system that lacks a function
 _UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)
@@ -60,7 +63,8 @@ def replacing(
             sync_folder(target.parent)
     except OSError as error:
         if error.errno is not None and str(error.filename or draft) in (str(draft), str(hidden)):
-            raise OSError(error.errno, error.strerror, os.fspath(file)) from error
+            windows_code = getattr(error, "winerror", None)
+            raise OSError(error.errno, error.strerror, os.fspath(file), windows_code) from error
         raise
     finally:
         with suppress(OSError):
@@ -76,7 +80,7 @@ def replace_text(file: str | os.PathLike[str], text: str, *, durable: bool = Tru
 def replace_secret(file: str | os.PathLike[str], content: bytes) -> None:
     """Replace a file, as `replacing` does, by one that only its owner can read."""
     with replacing(file) as draft:
-        draft.chmod(0o600)
+        make_private(draft)
         draft.write_bytes(content)
 
 
@@ -88,9 +92,9 @@ def create_secret(file: Path, content: bytes) -> None:
         os.link(draft, file)
     except OSError:  # it exists, or the file system has no links
         if not file.exists():
-            draft.replace(file)
+            rename(draft, file)
     finally:
-        draft.unlink(missing_ok=True)
+        delete_file(draft)
     sync_folder(file.parent)
 
 
@@ -110,7 +114,7 @@ def _can_be_replaced(file: str | os.PathLike[str], folder: Path) -> bool:
 
 def _rename(draft: Path, target: Path) -> None:
     try:
-        draft.replace(target)
+        rename(draft, target)
     except OSError as error:
         if error.errno not in (errno.EBUSY, errno.EPERM):
             raise
@@ -121,7 +125,7 @@ def _move(source: Path, place: Path) -> None:
     if source.is_dir():
         shutil.copytree(source, place, copy_function=shutil.move, dirs_exist_ok=True)
     else:
-        shutil.move(source, place)
+        move(source, place)
 
 
 def _sync(path: Path) -> None:

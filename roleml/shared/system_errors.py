@@ -7,6 +7,8 @@ import os
 import tempfile
 from pathlib import Path
 
+from roleml.shared.files_in_use import is_in_use_error
+
 _ADVICE: dict[int | None, str] = {
     errno.EMFILE: "raise the limit with 'ulimit -n', or run fewer actors",
     errno.ENFILE: "end other programs, or run fewer actors",
@@ -31,6 +33,8 @@ def explain(error: OSError) -> str:
     text, advice = error.strerror or str(error), _ADVICE
     if error.filename is not None:
         text, advice = f"cannot use {error.filename}: {text}", _ADVICE_FOR_PATHS
+    if error.filename is not None and is_in_use_error(error):
+        return f"{text}; close any program that has it open, or choose another path"
     return f"{text}; {advice[error.errno]}" if error.errno in advice else text
 
 

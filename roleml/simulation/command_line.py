@@ -14,6 +14,7 @@ from roleml.library.recorder.progress import OnProgress
 from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import RUNS
 from roleml.runs.run import Run
+from roleml.shared.extras import install_command
 from roleml.shared.system_errors import explain, require_writable
 from roleml.shared.usage import CommandError, reading
 from roleml.shared.yaml_files import load_yaml_with_marks
@@ -43,7 +44,7 @@ def choose_device(device: str) -> None:
 
         check_devices(device)
     except ModuleNotFoundError as error:
-        raise CommandError("--device needs PyTorch: pip install 'roleml[torch]'") from error
+        raise CommandError(f"--device needs PyTorch: {install_command('torch')}") from error
     except ValueError as error:
         raise CommandError(f"--device: {error}") from error
     os.environ["ROLEML_DEVICE"] = device

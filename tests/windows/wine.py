@@ -30,8 +30,8 @@ class WindowsProgram:
 
     @property
     def text(self) -> str:
-        """The output so far. Python writes it in the code page 1252."""
-        return self._log.read_text(encoding="cp1252", errors="replace")
+        """The output so far. RoleML's commands write UTF-8, and other programs the code page 1252."""
+        return self._log.read_text(encoding="utf-8", errors="replace")
 
     def line_with(self, text: str) -> str:
         """Wait for the first line with this text, and return it."""

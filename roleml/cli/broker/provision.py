@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import shlex
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -14,6 +13,7 @@ from urllib.parse import quote, unquote, urlsplit, urlunsplit
 from roleml.cli.broker.load import ADMIN_PASSWORD, administering, apply
 from roleml.cli.command import at_least
 from roleml.messaging.rabbitmq.admin.passwords import read_passwords, write_passwords
+from roleml.shared.shell import set_variable
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -262,7 +262,7 @@ def environment(arguments: argparse.Namespace, members: Members, provision: Prov
     def line(user: str, more: str) -> str:
         query = "&".join(part for part in (parts.query, more) if part)
         url = urlunsplit((parts.scheme, f"{user}@{host}", f"/{quote(provision.vhost, safe='')}", query, ""))
-        return f"ROLEML_BROKER={shlex.quote(url)}"
+        return set_variable("ROLEML_BROKER", url)
 
     if arguments.certificates:
         own = provision.user_of("{actor}")

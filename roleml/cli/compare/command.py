@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from roleml.cli.command import at_least, require_plots
 from roleml.runs.folder import RUNS
+from roleml.shared.paths import common_folder
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -138,7 +138,7 @@ def show(
             file=sys.stderr,
         )
     parents = [folder.parent.absolute() for folder in folders]
-    picture = arguments.plot or shown_path(Path(os.path.commonpath(parents))) / PLOT
+    picture = arguments.plot or shown_path(common_folder(parents)) / PLOT
     files: list[tuple[Path | None, Callable[[Comparison, Path], object]]] = [
         (picture if draws else None, lambda found, file: _plot(found, file, arguments.x_axes or ())),
         (arguments.csv, lambda found, file: replace_text(file, to_csv(found, arguments.last))),

@@ -17,7 +17,7 @@ from roleml.hosting.foreground import tell
 from roleml.hosting.processes import EndedTooEarlyError
 from roleml.monitoring.backlog import RunTasks
 from roleml.runs.folder import new_run_folder
-from roleml.shared.extras import training_packages_advice
+from roleml.shared.extras import install_command, training_packages_advice
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -122,7 +122,7 @@ def report(options: DemoOptions, folder: Path) -> None:
     records = read_rounds(folder)
     write_csv(folder / "metrics.csv", records)
     if find_spec("matplotlib") is None:
-        plot_line = "for the curves as an image, install matplotlib: pip install 'roleml[plot]'"
+        plot_line = f"for the curves as an image, install matplotlib: {install_command('plot')}"
     else:
         from roleml.cli.demo.plot import plot_metrics
 

@@ -114,7 +114,7 @@ def svg(topology: Topology) -> str:
             [program, "-Tsvg"],
             input=dot(topology),
             capture_output=True,
-            text=True,
+            encoding="utf-8",
             timeout=DOT_TIMEOUT_S,
             check=True,
         )

@@ -181,7 +181,7 @@ def find_broker(arguments: argparse.Namespace, vhost: str | None = None) -> Stud
 def default_authority() -> str | None:
     """Return the PEM text of the authority of `roleml broker up --host`, if this user has such a broker."""
     file = default_folder(for_sites=True) / AUTHORITY
-    return file.read_text().strip() if file.exists() else None
+    return file.read_text(encoding="utf-8").strip() if file.exists() else None
 
 
 def _broker_in_folder(folder: Path) -> tuple[Endpoint, str, str | None]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import shlex
 import sys
 from collections import defaultdict
 from pathlib import Path
@@ -38,7 +37,9 @@ from roleml.messaging.rabbitmq.admin.passwords import read_passwords
 from roleml.messaging.rabbitmq.admin.tls import certificate_ends, key_usage_warning
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.monitoring.problems import certificate_warnings
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.printable import printable
+from roleml.shared.shell import quote_word
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
@@ -113,7 +114,7 @@ def update_study(arguments: argparse.Namespace) -> None:
         site_steps = [(f"on each of {len(site_steps)} sites", f"roleml join NAME{SUFFIX}{flag}")]
     steps = site_steps + steps
     for name in members.removed:
-        (folder / f"{name}{SUFFIX}").unlink(missing_ok=True)
+        delete_file(folder / f"{name}{SUFFIX}")
     if before.folder:
         for name in set(members.rotated).intersection(members.devices):
             UnusedPasswords(Path(before.folder)).add(name)
@@ -121,7 +122,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     write_hub_file(file, _hub_keys(file, members, broker) | hub_login)
 
     if changed_at_hub:
-        command = f"roleml hub {shlex.quote(str(file))}"
+        command = f"roleml hub {quote_word(str(file))}"
         steps.insert(0, ("on this machine", f"restart '{command}'" if before.password else command))
     steps += [
         _new_login_step(names, keys, are_sites=sites) for (sites, keys), names in holders_by_keys.items()
@@ -184,7 +185,7 @@ def _steps_about_users(folder: Path, before: HubSettings, members: Membership) -
         )
         steps.append(("on each site", text))
     for user in (name for name in members.rotated if is_person(before, name)):
-        login = f"--broker {shlex.quote(str(folder / f'{user}{SUFFIX}'))}"
+        login = f"--broker {quote_word(str(folder / f'{user}{SUFFIX}'))}"
         runs = open_runs_of(before, user)
         if runs is None:
             text = f"the open runs of {user} go on, also those of a thief; to see them: roleml runs {login}"

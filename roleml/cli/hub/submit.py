@@ -174,7 +174,7 @@ def _watch_until_result(client: HubClient, number: int) -> int:
 
     view = watch(client, number, say)
     while view.state == "finished":
-        with tempfile.TemporaryDirectory() as folder, suppress(MsgConnectionError):
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder, suppress(MsgConnectionError):
             if RunCopy(client, number, Path(folder), REPORTED).update(view, say):
                 say_result(Reader(Path(folder)).read())
             break

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.cli.new.project import KINDS, create
+from roleml.shared.extras import install_command
 
 DESCRIPTION = """\
 Create a small application in a new folder: code, a configuration, a test and a README. It runs as it is, and
@@ -37,6 +38,6 @@ def run(arguments: argparse.Namespace) -> int:
         print(f"  {file}")
     print()
     if lacking := [extra for extra, module in _NEEDED.get(arguments.kind, ()) if find_spec(module) is None]:
-        print(f"install:  pip install 'roleml[{','.join(lacking)}]'")
+        print(f"install:  {install_command(*lacking)}")
     print(f"run it:   cd {folder} && roleml simulate config.yaml\nlearn:    {folder / 'README.md'}")
     return 0

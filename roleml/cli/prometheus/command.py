@@ -10,6 +10,7 @@ from roleml.cli.command import at_least
 from roleml.cli.launch import add_expected, add_surveying
 from roleml.cli.surveying import surveying
 from roleml.hosting.foreground import telling
+from roleml.shared.extras import install_command
 from roleml.shared.interruptions import Interruption
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import Milestone
@@ -51,7 +52,7 @@ def register(commands: Any) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Serve until stopped, and return the exit code."""
     if find_spec("prometheus_client") is None:
-        raise CommandError("this needs prometheus-client: pip install 'roleml[prometheus]'")
+        raise CommandError(f"this needs prometheus-client: {install_command('prometheus')}")
 
     try:
         with surveying(arguments) as surveyor:

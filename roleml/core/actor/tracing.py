@@ -12,6 +12,7 @@ import roleml
 from roleml.messaging.envelope import Address, Kind
 from roleml.shared.accounting.notes import MEASUREMENT
 from roleml.shared.accounting.scopes import Call, current_purpose
+from roleml.shared.extras import install_command
 
 
 class _CallSpan:
@@ -67,7 +68,7 @@ class OpenTelemetryTracing:
             from opentelemetry import trace
             from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
         except ModuleNotFoundError as e:
-            raise ModuleNotFoundError("tracing needs OpenTelemetry: pip install 'roleml[otel]'") from e
+            raise ModuleNotFoundError(f"tracing needs OpenTelemetry: {install_command('otel')}") from e
         if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
             _provide()
         self._kinds = trace.SpanKind
@@ -139,7 +140,7 @@ def _provide() -> None:
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
     except ModuleNotFoundError as e:
         raise ModuleNotFoundError(
-            "tracing needs the SDK of OpenTelemetry and an exporter: pip install 'roleml[otel]', or set a "
+            f"tracing needs the SDK of OpenTelemetry and an exporter: {install_command('otel')}, or set a "
             "tracer provider before the actor is built"
         ) from e
     from opentelemetry import trace

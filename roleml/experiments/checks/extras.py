@@ -17,7 +17,7 @@ from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.experiments.short_form.looking.plan import is_pretrained_name, locate
 from roleml.library.data.tables.reader import IMAGE_SUFFIXES
 from roleml.library.models.arrays import leaves
-from roleml.shared.extras import EXTRAS
+from roleml.shared.extras import EXTRAS, install_command
 from roleml.shared.yaml_files import Marks
 
 #: the module that an option needs if it has, or contains, a certain value
@@ -45,9 +45,7 @@ def require_extras(config: Mapping[str, Any], folder: Path, marks: Marks | None)
         missing = sorted(name for name in needed if not (sys.modules.get(name) or find_spec(name)))
         extras = sorted({EXTRAS[name] for name in missing})
         if len(extras) > 1:
-            raise ModuleNotFoundError(
-                f"{', '.join(missing)} are not installed: pip install 'roleml[{','.join(extras)}]'"
-            )
+            raise ModuleNotFoundError(f"{', '.join(missing)} are not installed: {install_command(*extras)}")
 
 
 def _modules_for_options(plan: PlanOptions, folder: Path) -> Iterator[str]:

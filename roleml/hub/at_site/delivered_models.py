@@ -24,6 +24,7 @@ from roleml.library.conductor.fleet import check_model_name
 from roleml.runs.folder import PREDICTOR
 from roleml.runs.newest_model import DELIVERED, MODEL_FOLDER, TRUSTED_CODE, set_newest_model
 from roleml.shared.file_names import check_plain_path
+from roleml.shared.files_in_use import delete_file, delete_folder, rename
 from roleml.shared.replacing import replace_text, replacing, sync_folder
 from roleml.shared.usage import CommandError
 
@@ -84,19 +85,19 @@ class DeliveredModels:
         """Delete a downloaded file and raise ValueError, unless it has the offer's size and SHA-256."""
         draft = self.draft_of(offer, name)
         if OfferedFile.of(draft) != offer.files[name]:
-            draft.unlink()
+            delete_file(draft)
             raise ValueError(f"{name} does not match its digest")
 
     def complete(self, offer: Offer, trusted_code: Mapping[str, bytes]) -> None:
         """Add source files to the verified draft of a model, by their paths, and give it its final name."""
         code = self.draft_of(offer, TRUSTED_CODE)
         if code.exists():  # an interrupted attempt has written it, perhaps under other rules
-            shutil.rmtree(code)
+            delete_folder(code)
         for name, content in trusted_code.items():
             (code / name).parent.mkdir(parents=True, exist_ok=True)
             with replacing(code / name) as draft:
                 draft.write_bytes(content)
-        self.draft_of(offer, SUBMISSION).unlink(missing_ok=True)
+        delete_file(self.draft_of(offer, SUBMISSION))
         files = {name: each for name, each in offer.files.items() if name != SUBMISSION}
         origin = self.draft_of(offer, _ORIGIN)
         replace_text(origin, json.dumps({"format": FORMAT, **asdict(replace(offer, files=files))}, indent=1))
@@ -104,7 +105,7 @@ class DeliveredModels:
         folder.parent.mkdir(parents=True, exist_ok=True)
         if offer.owner not in os.listdir(self._site_folder / DELIVERED):  # the file system ignores the case
             raise OSError(errno.EEXIST, f"the models of another user are in the folder for {offer.owner}")
-        origin.parent.rename(folder)
+        rename(origin.parent, folder)
         for parent in folder.parents[:4]:
             sync_folder(parent)
 
@@ -120,7 +121,9 @@ class DeliveredModels:
             set_newest_model(folders[-1])
         for folder in folders[:-KEPT_MODELS]:
             self._drafts.mkdir(exist_ok=True)
-            shutil.rmtree(folder.rename(self._drafts / f"old-{folder.name}"))  # no half model keeps its name
+            discarded = self._drafts / f"old-{folder.name}"
+            rename(folder, discarded)  # no half model keeps its name
+            delete_folder(discarded)
 
     def remove_drafts_except(self, keys: Collection[str]) -> None:
         """Delete the downloads of all offers with other keys."""

@@ -22,6 +22,7 @@ from roleml.runs.place import FAILED_SITES
 from roleml.runs.reading.reader import Run as StoredRun
 from roleml.runs.report.page import write_page
 from roleml.runs.run import Run, State
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.overlapping import for_each_overlapping
 from roleml.shared.replacing import replacing
 from roleml.shared.usage import CommandError
@@ -100,7 +101,7 @@ class RunCopy:
                 if len(chunk) < CHUNK_BYTES:
                     break
         if chunk is None:
-            file.unlink()
+            delete_file(file)
         else:
             self._copied[name] = state
 

@@ -6,7 +6,6 @@ asks the sites: a *study* of their tables, or a *survey* of the samples that a r
 
 from __future__ import annotations
 
-import os
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -56,6 +55,7 @@ from roleml.runs.reading.reader import Reader
 from roleml.runs.settings import settings as values_in
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.collections.nested import value_at
+from roleml.shared.paths import relative_path
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -92,7 +92,7 @@ class Preparation:
             if simulation is None:
                 self._survey = survey_submission(draft)
             else:
-                folder = os.path.relpath(simulation.folder)
+                folder = relative_path(simulation.folder)
                 self._say(f"note: the shape and the classes of the samples are those simulated in {folder}")
                 self._submission = replace(draft, sample=simulation.details[OPTIONS]["data"]).submission()
         if self._submission is None:
@@ -340,7 +340,7 @@ class Preparation:
             raise
         if self.first_run.state != "finished":
             return None
-        with tempfile.TemporaryDirectory() as folder:
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
             RunCopy(client, number, Path(folder), [".json"]).update(self.first_run)
             return Reader(Path(folder)).read().returned or {}
 

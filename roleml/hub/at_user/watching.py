@@ -44,7 +44,7 @@ def watch(client: HubClient, number: int, say: Say) -> RunView:
     logs_due_s = 0.0
     batches_due_s = 0.0
     transfers_due_s = 0.0
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         warnings = RunWarnings(client, number, Path(folder))
         for view in client.follow(number):
             if view is None:

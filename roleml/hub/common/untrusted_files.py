@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from roleml.shared.files_in_use import delete_file, rename
 from roleml.shared.posix import has_posix
 
 #: Folders below this depth would exceed the limits for paths and for recursion.
@@ -57,9 +58,9 @@ def replace_entry(file: Path, text: str) -> None:
     try:
         with draft.open("x", encoding="utf-8", errors="backslashreplace") as opened:
             opened.write(text)
-        draft.replace(file)
+        rename(draft, file)
     finally:
-        draft.unlink(missing_ok=True)
+        delete_file(draft)
 
 
 def reclaim(path: Path) -> None:

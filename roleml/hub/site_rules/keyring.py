@@ -21,6 +21,7 @@ from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.secure import KEYS
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
@@ -289,7 +290,7 @@ class Keyring:
         if fingerprint(wanted) in (settings.accept_keys, consent):
             replace_text(self._folder / _CONFIRMED, fingerprint(wanted))
             self._store_accepted(wanted)
-            (self._folder / _CONSENT).unlink(missing_ok=True)  # it cannot bring old keys back later
+            delete_file(self._folder / _CONSENT)  # it cannot bring old keys back later
         elif settings.accept_keys == fingerprint(self._accepted):
             replace_text(self._folder / _CONFIRMED, fingerprint(self._accepted))
         elif not (confirmed or consent or settings.accept_keys):
@@ -344,7 +345,7 @@ class Keyring:
                 replace_text(self._folder / _CHANGE, json.dumps(asdict(change)))
             self._warn_if_new(text)
             return
-        (self._folder / _CHANGE).unlink(missing_ok=True)
+        delete_file(self._folder / _CHANGE)
         self._last_logged = ""
 
     def _warn_if_new(self, text: str) -> None:

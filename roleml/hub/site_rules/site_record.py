@@ -29,6 +29,7 @@ from roleml.hub.site_rules.budget import LEDGER, Ledger
 from roleml.hub.site_rules.run_files import has_run_files, results_folder, submitted_folder
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
 
@@ -498,7 +499,7 @@ def _write_or_remove(file: Path, text: str) -> None:
             file.parent.mkdir(parents=True, exist_ok=True)
             replace_entry(file, text)
         else:
-            file.unlink(missing_ok=True)
+            delete_file(file)
 
 
 def _start_id(run: Assignment) -> str:

@@ -115,7 +115,7 @@ class HubPageServer(_Server):
 
     def __init__(self, client: HubClient, host: str = "127.0.0.1", port: int = 0) -> None:
         self.client = client
-        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-")
+        self._folder = tempfile.TemporaryDirectory(prefix="roleml-ui-", ignore_cleanup_errors=True)
         self._lock = threading.Lock()
         self._copies: dict[int, tuple[RunCopy, Reader]] = {}
         super().__init__(host, port)
@@ -138,7 +138,7 @@ class HubPageServer(_Server):
         elif page == "stop":
             request.send_page(document("Stop", stop_confirmation(client.view(number)), live=False))
         elif page == "run.zip":
-            with tempfile.TemporaryDirectory() as parent:
+            with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as parent:
                 folder = fetch(client, number, Path(parent, f"run-{number}"))[1].folder
                 archive = Path(shutil.make_archive(str(folder), "zip", parent, folder.name))
                 with archive.open("rb") as file:

@@ -6,6 +6,7 @@ import re
 from importlib.util import find_spec
 from pathlib import Path
 
+from roleml.shared.extras import install_command
 from roleml.shared.suggestions import nearest
 
 _BUILT_IN = ("mlp", "lenet5", "trees")
@@ -61,7 +62,7 @@ def _find_definition(folder: Path, name: str) -> str | None:
     for file in sorted(folder.glob("*.py")):
         if not file.is_file():
             continue
-        match = definition.search(file.read_text(errors="replace"))
+        match = definition.search(file.read_text(encoding="utf-8", errors="replace"))
         if match:
             return f"{file.stem}.{match[1]}"
     return None
@@ -70,7 +71,7 @@ def _find_definition(folder: Path, name: str) -> str | None:
 def _torchvision_advice(normalised_name: str) -> str:
     """Return advice with the most similar torchvision model, such as "write torchvision.models.vgg11"."""
     if find_spec("torchvision") is None:
-        return "write a name such as torchvision.models.resnet18, after pip install 'roleml[vision]'"
+        return f"write a name such as torchvision.models.resnet18, after {install_command('vision')}"
     from torchvision import models
 
     names = {_normalise_name(name): name for name in models.list_models(module=models)}

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.recorder.entries import Entry
+from roleml.shared.extras import install_command
 
 _STATES = {"complete": "FINISHED", "interrupted": "KILLED", "failed": "FAILED"}
 _LONGEST_NAME, _LONGEST_VALUE = 250, 5000
@@ -22,7 +23,7 @@ def open_store(folder: Path) -> tuple[Any, str]:
     try:
         from mlflow import MlflowClient
     except ModuleNotFoundError as e:
-        raise ModuleNotFoundError("the format mlflow needs MLflow: pip install 'roleml[mlflow]'") from e
+        raise ModuleNotFoundError(f"the format mlflow needs MLflow: {install_command('mlflow')}") from e
     server, name = os.environ.get("MLFLOW_TRACKING_URI"), os.environ.get("MLFLOW_EXPERIMENT_NAME") or "RoleML"
     if not server:
         folder.mkdir(parents=True, exist_ok=True)

@@ -30,7 +30,7 @@ from roleml.library.recorder.entries import (
     leading_role,
 )
 from roleml.shared.collections.nested import value_at
-from roleml.shared.printable import printable
+from roleml.shared.printable import encodable, printable
 from roleml.shared.running_passes import PassState
 from roleml.shared.units import duration
 
@@ -436,4 +436,5 @@ class PlainDisplay:
         silent = since_s >= max(SILENCE_S, SILENCE_SHARE * progress.elapsed_s)
         if due or (news and progress.finished) or (silent and not progress.finished):
             self._shown, self._shown_s = progress.position, progress.elapsed_s
-            print(printable(str(progress)), file=self._stream or sys.stderr, flush=True)
+            stream = self._stream or sys.stderr
+            print(encodable(printable(str(progress)), stream), file=stream, flush=True)

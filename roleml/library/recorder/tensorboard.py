@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from roleml.library.recorder.entries import Entry
+from roleml.shared.extras import install_command
 
 
 class TensorBoardWriter:
@@ -17,7 +18,7 @@ class TensorBoardWriter:
             from tensorboardX import SummaryWriter
         except ModuleNotFoundError as e:
             raise ModuleNotFoundError(
-                "the format tensorboard needs tensorboardX: pip install 'roleml[tensorboard]'"
+                f"the format tensorboard needs tensorboardX: {install_command('tensorboard')}"
             ) from e
         self._folder = folder
         self._make = SummaryWriter

@@ -21,6 +21,7 @@ import msgpack
 from roleml.core.context import RoleInstanceID
 from roleml.messaging.codec import Codec, register_dataclass, register_named_tuple
 from roleml.shared.errors import RoleMLError
+from roleml.shared.extras import install_command
 
 #: the size of a public key, a secret, a share and a digest
 KEY_BYTES = 32
@@ -136,4 +137,4 @@ def least_threshold(clients: int) -> int:
 def require_cryptography() -> None:
     """Raise ModuleNotFoundError, with advice, if the package for secure sums is missing."""
     if importlib.util.find_spec("cryptography") is None:
-        raise ModuleNotFoundError("secure sums need the extra 'secure': pip install 'roleml[secure]'")
+        raise ModuleNotFoundError(f"secure sums need the extra 'secure': {install_command('secure')}")

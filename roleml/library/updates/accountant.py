@@ -7,6 +7,8 @@ from collections.abc import Collection, Mapping
 from functools import lru_cache
 from typing import Any
 
+from roleml.shared.extras import install_command
+
 #: The resolution of privacy losses. Smaller values cost time, and change the third digit of epsilon at most.
 RESOLUTION = 1e-3
 #: With a smaller noise multiplier, epsilon is above 90. Sampling then hides little, and its calculation would
@@ -135,6 +137,6 @@ def _library() -> Any:
         import dp_accounting
     except ImportError as error:
         raise ModuleNotFoundError(
-            "differential privacy needs dp-accounting: pip install 'roleml[privacy]'"
+            f"differential privacy needs dp-accounting: {install_command('privacy')}"
         ) from error
     return dp_accounting

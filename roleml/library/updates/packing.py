@@ -9,6 +9,7 @@ import numpy as np
 
 from roleml.library.updates.rows import LazyRow, Row, blocks_of
 from roleml.library.updates.step import Array, Stage, Step, Transfer
+from roleml.shared.extras import install_command
 
 #: Smaller arrays are left as they are.
 LEAST_BYTES = 128
@@ -37,7 +38,7 @@ class Zstd(Step):
                 from backports import zstd
         except ModuleNotFoundError as error:
             raise ModuleNotFoundError(
-                "the step 'zstd' needs the extra of this name: pip install 'roleml[zstd]'"
+                f"the step 'zstd' needs the extra of this name: {install_command('zstd')}"
             ) from error
         self._zstd: Any = zstd
 

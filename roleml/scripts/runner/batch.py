@@ -18,6 +18,7 @@ from roleml.cli.run import run_launch
 from roleml.core.builders.actor import BaseActorBuilder
 from roleml.hosting.foreground import tell
 from roleml.hosting.processes import process_name, refuse_unreachable
+from roleml.shared.output import use_utf8_streams
 from roleml.shared.usage import CommandError
 
 Builder = type[BaseActorBuilder[Any]]
@@ -107,6 +108,7 @@ def run_actors_from_cli(
 
 
 if __name__ == "__main__":
+    use_utf8_streams()
     try:
         run_actors_from_cli()
     except (CommandError, OSError) as error:

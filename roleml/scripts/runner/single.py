@@ -23,6 +23,7 @@ from roleml.cli.run import run_launch
 from roleml.core.actor.actor import BaseActor
 from roleml.core.builders.actor import BaseActorBuilder
 from roleml.hosting.foreground import FAILED, run_gracefully, tell
+from roleml.shared.output import use_utf8_streams
 
 Builder = type[BaseActorBuilder[Any]]
 
@@ -83,6 +84,7 @@ def run_actor_from_cli(
 
 
 if __name__ == "__main__":
+    use_utf8_streams()
     try:
         run_actor_from_cli()
     except Exception as error:  # noqa: BLE001  # the program ends here; a traceback is in the log

@@ -31,6 +31,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Request
 from roleml.shared.allocator import return_freed_memory
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.interfaces import Runnable
 from roleml.shared.types import is_instance
 
@@ -273,6 +274,7 @@ class _StateFiles:
                 self._folder = TemporaryDirectory(
                     prefix="roleml-idle-",
                     dir=os.environ.get(SHARED_DATA),  # removed even if this worker dies
+                    ignore_cleanup_errors=True,
                 )
             if name not in self._users:
                 Path(self._folder.name, name).write_bytes(buffer)
@@ -293,7 +295,7 @@ class _StateFiles:
             self._users[name] -= 1
             if not self._users[name]:
                 del self._users[name]
-                path.unlink()
+                delete_file(path)
         return content
 
     def close(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 from roleml.runs.folder import CONFIG, LOG, holds_run
 from roleml.runs.run import Run
 from roleml.shared.printable import printable
+from roleml.shared.shell import join_words
 from roleml.shared.units import counted
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.pool import reason
@@ -92,7 +92,7 @@ def _format_fault(fault: Fault, error: Sequence[str], commands: Sequence[str]) -
 
 def _repeat_command(run: PlannedRun) -> str:
     """Return the shell command that repeats a run."""
-    return shlex.join(["roleml", "simulate", str(run.folder / CONFIG)])
+    return join_words(["roleml", "simulate", str(run.folder / CONFIG)])
 
 
 def _read_error(folder: Path) -> str:

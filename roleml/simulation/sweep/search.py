@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.library.rounds.metrics import Mode
 from roleml.runs.compare.differences import canonical_json
+from roleml.shared.extras import install_command
 from roleml.shared.usage import CommandError
 
 #: No run ends early before this many are complete.
@@ -22,7 +23,7 @@ def require_optuna() -> Any:
         import optuna
     except ModuleNotFoundError as error:
         raise CommandError(
-            "'trials' and 'end_bad_after' need Optuna: pip install 'roleml[search]'"
+            f"'trials' and 'end_bad_after' need Optuna: {install_command('search')}"
         ) from error
     optuna.logging.set_verbosity(optuna.logging.WARNING)
     return optuna

@@ -28,6 +28,7 @@ from roleml.library.recorder.progress import OnProgress, Progress
 from roleml.library.recorder.record import SHOW_S
 from roleml.messaging.link import ObjectSocket
 from roleml.runs.settings import replaced, settings
+from roleml.shared.extras import install_command
 from roleml.shared.importing import importing_from, load_definition
 from roleml.shared.interruptions import Interruptions
 from roleml.shared.named import Named
@@ -60,7 +61,7 @@ def require_clock(experiment: Experiment, broker: str | None = None) -> None:
     if obstacle:
         raise CommandError(f"{obstacle} real time, and the run has the virtual clock; remove one of the two")
     if not all(map(importlib.util.find_spec, ("gevent", "cloudpickle"))):
-        raise CommandError("the virtual clock needs an extra: pip install 'roleml[virtual]'")
+        raise CommandError(f"the virtual clock needs an extra: {install_command('virtual')}")
 
 
 def suggestion(experiment: Experiment, broker: str | None = None) -> str:

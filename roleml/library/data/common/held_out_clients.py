@@ -11,6 +11,7 @@ from typing import Any
 
 from roleml.library.data.common.folder_layout import in_natural_order
 from roleml.library.data.common.reader_tools import Piece, Quoting
+from roleml.shared.paths import relative_path
 
 #: a word for held-out data. The short ones must end the name, since `val_de_marne` is a place.
 _HELD_OUT_WORD = re.compile(
@@ -84,7 +85,7 @@ def _path_of(client: str, content: Any) -> str:
         return f"<the data of {client}>"
     if not content.name.startswith(f"{client}."):
         content = next((path for path in (content, *content.parents) if path.name == client), content)
-    return os.path.relpath(content) if content.is_relative_to(Path.cwd()) else str(content)
+    return relative_path(content) if content.is_relative_to(Path.cwd()) else str(content)
 
 
 def _is_trained_on(piece: Piece) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from roleml.scripts.runner.recipes.measurement.base import MeasurementSession
+from roleml.shared.extras import install_command
 
 
 class ResourceMeasurementSession(MeasurementSession):
@@ -22,7 +23,7 @@ class ResourceMeasurementSession(MeasurementSession):
             import psutil
         except ModuleNotFoundError as error:
             raise ModuleNotFoundError(
-                "measuring CPU and memory needs psutil: pip install 'roleml[metrics]'"
+                f"measuring CPU and memory needs psutil: {install_command('metrics')}"
             ) from error
         self._process = psutil.Process()
 
