@@ -153,7 +153,7 @@ def classes() -> list[type[Exception]]:
     """Return all public exception classes of RoleML that users may see."""
     found: set[type[Exception]] = set()
     for module in pkgutil.walk_packages(roleml.__path__, "roleml."):
-        if module.name.endswith("__main__"):
+        if module.name.endswith(("__main__", ".win32", ".windows_children")):  # those two need Windows
             continue
         for name, value in vars(importlib.import_module(module.name)).items():
             if (

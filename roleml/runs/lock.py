@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO
 
+from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
+from roleml.shared.posix import has_posix
 from roleml.shared.usage import CommandError
 
 LOCK = ".lock"
@@ -32,6 +33,8 @@ def locked(folder: Path) -> Iterator[None]:
                 try:
                     yield
                 finally:
+                    if not has_posix():
+                        file.close()  # Windows deletes a file only while nobody has it open
                     with suppress(OSError):  # an unlocked file does no harm
                         path.unlink()
                 return
@@ -46,19 +49,17 @@ def is_abandoned(folder: Path) -> bool:
             return _try_lock(file, shared=True) is True
     except FileNotFoundError:
         return True
+    except PermissionError:  # on Windows, its holder may just be deleting it
+        return False
 
 
 def _try_lock(file: IO[bytes], *, shared: bool) -> bool | None:
     """Try to lock an open file until it is closed, without waiting.
 
-    Return True on success, False if it is locked already, and None if the system has no file locks.
+    Return True on success, False if it is locked already, and None if its file system has no file locks.
     """
-    if sys.platform == "win32":
-        return None
-    import fcntl
-
     try:
-        fcntl.flock(file, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        lock_file(file.fileno(), shared=shared, wait=False)
     except BlockingIOError:
         return False
     except OSError:  # some file systems of clusters

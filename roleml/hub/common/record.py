@@ -22,8 +22,8 @@ from roleml.hub.common.formats import checked_content
 from roleml.hub.common.messages import from_mapping
 from roleml.hub.common.site_use import Use
 from roleml.hub.common.status_text import abbreviate_names
+from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
-from roleml.shared.posix import require_posix
 from roleml.shared.replacing import sync_folder
 
 #: Events at the start of a hub: some events of a run are missing; and nothing can tell whether any are.
@@ -110,13 +110,10 @@ class Record:
 
     def add(self, line: Line) -> None:
         """Append a line, and return when it is on the disk."""
-        require_posix("writing the record of a hub or site")
-        import fcntl  # a user on Windows imports this module too
-
         self.create()
         with self._lock, self.file.open("a+b") as file:
             close_in_forks(file)
-            fcntl.flock(file, fcntl.LOCK_EX)
+            lock_file(file.fileno())
             if self._read_new_lines(file):  # a crash or a full disk has cut off the last line
                 file.write(b"\n")
                 self._read_new_lines(file)

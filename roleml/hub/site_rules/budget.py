@@ -14,8 +14,8 @@ from typing import Any
 
 from roleml.hub.common.formats import FORMAT, checked_content
 from roleml.hub.common.messages import from_mapping
+from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
-from roleml.shared.posix import require_posix
 from roleml.shared.replacing import replace_text
 from roleml.shared.usage import CommandError
 
@@ -75,12 +75,9 @@ class Ledger:
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Keep other runs from changing the ledger within the context."""
-        require_posix("a site")
-        import fcntl  # a user on Windows imports this module too
-
         with self._file.with_suffix(".lock").open("ab") as file:
             close_in_forks(file)
-            fcntl.flock(file, fcntl.LOCK_EX)
+            lock_file(file.fileno())
             yield
 
 

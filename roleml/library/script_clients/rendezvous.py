@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from roleml.shared.children import POLL_S
+from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
 
 #: the environment variable with the path of the folder
@@ -88,7 +89,7 @@ class Rendezvous:
             stack.callback(shutil.rmtree, folder, ignore_errors=True)
             lifeline = stack.enter_context(Path(folder, "actor").open("wb"))
             close_in_forks(lifeline)
-            _lock(lifeline.fileno())
+            lock_file(lifeline.fileno())
             lifeline.write(b"closed")  # it stays in the buffer until then, so a killed actor leaves none
             listener = stack.enter_context(socket.socket(socket.AF_UNIX))
             close_in_forks(listener)
@@ -101,7 +102,7 @@ class Rendezvous:
         for rank in self.ranks():
             try:
                 with (self.folder / f"rank-{rank}").open("rb") as file:
-                    _lock(file.fileno(), waits=False)
+                    lock_file(file.fileno(), wait=False)
             except BlockingIOError:
                 return True
             except FileNotFoundError:
@@ -123,7 +124,7 @@ class Rendezvous:
             raise RuntimeError("the ranks of a client must run on one machine; launch them with --nnodes 1")
         try:
             own_file = os.open(self.folder / f"rank-{self._own_rank}", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
-            _lock(own_file)  # it stays open until this process ends
+            lock_file(own_file)  # it stays open until this process ends
             lifeline = os.open(self.folder / "actor", os.O_RDWR)
         except FileExistsError:
             raise RuntimeError(
@@ -170,16 +171,9 @@ class Rendezvous:
 
         A script with a single process notices the closed connection instead, and can clean up.
         """
-        _lock(lifeline)
+        lock_file(lifeline)
         if not os.read(lifeline, 1):  # the actor was killed
             shutil.rmtree(self.folder, ignore_errors=True)
         os.close(lifeline)  # the next rank gets the lock
         if self._own_rank or announced_place().size > 1:
             os._exit(1)
-
-
-def _lock(descriptor: int, *, waits: bool = True) -> None:
-    """Lock a file until it is closed. Without `waits`, raise BlockingIOError if it is locked already."""
-    import fcntl  # Windows lacks it, and imports this module too
-
-    fcntl.flock(descriptor, fcntl.LOCK_EX if waits else fcntl.LOCK_EX | fcntl.LOCK_NB)

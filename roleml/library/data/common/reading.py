@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
+from roleml.shared.file_locks import lock_file
 from roleml.shared.forks import close_in_forks
 
 P = ParamSpec("P")
@@ -58,12 +59,10 @@ def _load_or_create_shared(file: Path, read: Callable[[], Any]) -> Any:
 
     The first process calls `read` and writes the file, while the others wait for its lock.
     """
-    import fcntl  # not on Windows, where simulations have no workers
-
     with file.with_suffix(".lock").open("wb") as lock:
         close_in_forks(lock)
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # until it is closed
+            lock_file(lock.fileno())
         except OSError:  # some file systems of clusters have no locks, and sharing only saves memory
             return read()
         if not file.exists():
