@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from roleml.shared.children import is_running
+from roleml.shared.process_tree import is_running
 from tests.programs import ROOT
 
 HUB_NAME = "hub.example.org"

@@ -15,6 +15,7 @@ from roleml.hosting.batch import begin, run_launches
 from roleml.hosting.launch import Launch
 from roleml.hosting.processes import STOP_TIMEOUT_S
 from roleml.hosting.restarts import RestartPolicy
+from roleml.shared.output import NOBODY_READS
 from roleml.shared.usage import CommandError
 
 __all__ = ["register", "run", "run_launches"]
@@ -95,7 +96,7 @@ def run(arguments: argparse.Namespace) -> int:
             on_progress=on_progress,
         )
         if own is not None and code:
-            stopped = code - 128 in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE)
+            stopped = code in (128 + signal.SIGINT, 128 + signal.SIGTERM, NOBODY_READS)
             own.end("interrupted" if stopped else "failed", f"exit code {code}")
     write_report(folder)
     return code

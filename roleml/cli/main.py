@@ -29,8 +29,15 @@ from roleml.cli.sweep import command as sweep
 from roleml.hosting.foreground import tell
 from roleml.shared.garbage import postponing_full_collections
 from roleml.shared.interruptions import Interruption
-from roleml.shared.output import PrintedLines, fitted, showing_progress, surviving_its_reader
+from roleml.shared.output import (
+    PrintedLines,
+    fitted,
+    showing_progress,
+    surviving_its_reader,
+    use_utf8_streams,
+)
 from roleml.shared.printable import without_passwords
+from roleml.shared.signals import break_as_interrupt
 from roleml.shared.usage import CommandError
 
 __all__ = ["main"]
@@ -146,7 +153,9 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit code: 0 done, 1 failed, 2 usage error, 130 interrupted."""
-    with surviving_its_reader():
+    if arguments is None:
+        use_utf8_streams()
+    with surviving_its_reader(), break_as_interrupt():
         root, words = parser(), list(sys.argv[1:] if arguments is None else arguments)
         if not words:
             root.exit(2, root.format_help())

@@ -50,12 +50,14 @@ from roleml.hosting.foreground import (
 )
 from roleml.hosting.launch import Launch
 from roleml.hosting.restarts import RestartPolicy, Restarts
-from roleml.shared.children import Child, Children, signal_name
+from roleml.shared.children import Child, Children, output_descriptor
 from roleml.shared.errors import RoleMLError
 from roleml.shared.forks import close_in_forks
 from roleml.shared.importing import importing_from
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.signals import SIGKILL, signal_main_thread, signal_name
 from roleml.shared.usage import CommandError, notes
+from roleml.shared.waiting import LOOK_S
 
 if TYPE_CHECKING:
     from roleml.core.actor.actor import BaseActor
@@ -290,7 +292,7 @@ class ActorProcesses:
         try:
             self._console.end(actor.launch.name)
         finally:
-            if self._stopping and code in (0, 128 + signal.SIGTERM, -signal.SIGTERM, -signal.SIGKILL):
+            if self._stopping and code in (0, 128 + signal.SIGTERM, -signal.SIGTERM, -SIGKILL):
                 actor.exit_code = code
             else:
                 self._plan_restart(actor, code, f"{actor.launch.name} {explained(code)}")
@@ -361,9 +363,9 @@ def redirect(output: Connection) -> None:
     """Redirect all output of this process to the parent, line by line."""
     for stream in (sys.stdout, sys.stderr):
         stream.flush()
-    os.dup2(output.fileno(), 1)
-    os.dup2(output.fileno(), 2)
-    output.close()
+    with output, output_descriptor(output) as descriptor:
+        os.dup2(descriptor, 1)
+        os.dup2(descriptor, 2)
     sys.stdout = open(1, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)  # noqa: SIM115
     sys.stderr = open(2, "w", buffering=1, encoding="utf-8", errors="replace", closefd=False)  # noqa: SIM115
 
@@ -378,8 +380,10 @@ def obey(actor: BaseActor, control: Connection, signals: StopSignals) -> None:
 
     tell("built")
     try:
+        while not control.poll(LOOK_S):  # on Windows, SIGTERM does not end a wait
+            pass
         control.recv()
-    except EOFError:
+    except (EOFError, BrokenPipeError):
         return
     runnables = when_all_returned(actor, lambda failures: tell("done", len(failures)))
     threading.Thread(target=follow_parent, args=(control,), name="roleml-parent", daemon=True).start()
@@ -407,6 +411,6 @@ def follow_parent(control: Connection) -> None:
     """
     with contextlib.suppress(EOFError, OSError):
         control.recv()
-    os.kill(os.getpid(), signal.SIGTERM)
+    signal_main_thread(signal.SIGTERM)
     threading.Event().wait(STOP_TIMEOUT_S)
     os._exit(FAILED)

@@ -9,19 +9,27 @@ import math
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from multiprocessing.connection import Connection, Pipe, wait
+from multiprocessing.connection import Connection, Pipe
 from multiprocessing.context import BaseContext
 from pathlib import Path
 from typing import Any
 
 from roleml.shared.interruptions import Interruptions
-from roleml.shared.posix import require_posix
+from roleml.shared.process_tree import is_running, kill_group
+from roleml.shared.signals import SIGKILL
 from roleml.shared.system_errors import explain
+
+if sys.platform == "win32":
+    from roleml.shared import win32, windows_children
+    from roleml.shared.windows_children import wait
+else:
+    from multiprocessing.connection import wait
 
 logger = logging.getLogger("roleml.processes")
 
@@ -30,6 +38,8 @@ POLL_S = 0.05
 CHUNK_BYTES = 64 * 1024
 #: The most reads from the pipes of a process that has ended, because its own children may continue to write.
 LAST_READS = 64
+#: The longest wait for each of these reads. On Windows, a thread may still be passing the output on.
+LAST_READ_S = 1.0 if sys.platform == "win32" else 0.0
 
 Output = Callable[[bytes], object]
 OnEnd = Callable[[int], object]
@@ -64,6 +74,33 @@ class Child:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.signalled_pid(self.pid), number)
 
+    def kill_group(self) -> None:
+        """Kill a process of `Children.run` and those that it has started, even if it has ended itself."""
+        kill_group(self.pid)
+
+    def release(self) -> None:
+        """Free what the system holds for a process that has ended."""
+
+
+if sys.platform == "win32":
+
+    class _WindowsChild(Child):
+        """A process whose `Group` stands in for signals and for a process group."""
+
+        def __init__(self, group: windows_children.Group, *fields: Any) -> None:
+            super().__init__(*fields)
+            self.poll = partial(windows_children.signed_exit_code, self.poll)
+            self._group = group
+
+        def send_signal(self, number: int) -> None:
+            self._group.send_signal(number)
+
+        def kill_group(self) -> None:
+            self._group.send_signal(SIGKILL)
+
+        def release(self) -> None:
+            self._group.close()
+
 
 class Children:
     """Processes that are watched and stopped together.
@@ -73,7 +110,8 @@ class Children:
     3. One thread calls all callbacks, and exists only while processes run. `on_end` is the last callback for
        a process. Callbacks must not start processes or wait for them; their errors are logged.
 
-    Processes do not end with their parent, unless they watch for that themselves.
+    Processes do not end with their parent, unless they watch for that themselves. On Windows, those of
+    :meth:`run` do, and each process takes its descendants with it.
     """
 
     def __init__(self) -> None:
@@ -104,10 +142,16 @@ class Children:
                 streams = [theirs.enter_context(output.open("wb")).fileno()] * 2
             else:
                 for on_output in output:
-                    pipe, its_pipe = _pipe(ours, theirs, duplex=False)
+                    pipe, its_pipe = _output_pipe(ours, theirs)
                     readers[pipe] = partial(_read_output, pipe, on_output)
-                    streams.append(its_pipe.fileno())
-            process = subprocess.Popen(
+                    streams.append(theirs.enter_context(output_descriptor(its_pipe)))
+            if sys.platform == "win32":
+                group = windows_children.Group(ends_with_parent=True)
+                ours.callback(group.close)
+                start, new_child = group.start, partial(_WindowsChild, group)
+            else:
+                start, new_child = partial(subprocess.Popen, start_new_session=True), Child
+            process = start(
                 command,
                 env=environment,
                 cwd=folder,
@@ -115,9 +159,8 @@ class Children:
                 stdin=subprocess.DEVNULL,
                 stdout=streams[0],
                 stderr=streams[1],
-                start_new_session=True,
             )
-            return self._add(Child(name, process.pid, process.poll, on_end, readers))
+            return self._add(new_child(name, process.pid, process.poll, on_end, readers))
 
     def call(
         self,
@@ -132,23 +175,36 @@ class Children:
     ) -> Child:
         """Call `function(control, output)` in a process of `multiprocessing`.
 
-        `control` carries messages in both directions, and `output` plain bytes. Outside of the main thread,
-        this cannot shield the process from Ctrl-C: the function should ignore SIGINT.
+        `control` carries messages in both directions, and `output` plain bytes: see `output_descriptor`.
+        On Windows, and outside of the main thread, this cannot shield the process from Ctrl-C: the function
+        should ignore SIGINT.
         """
         with self._starting(name) as (ours, theirs):
-            control, its_control = _pipe(ours, theirs, duplex=True)
-            output, its_output = _pipe(ours, theirs, duplex=False)
+            control, its_control = _entered(Pipe(), ours, theirs)
+            output, its_output = _output_pipe(ours, theirs)
+            if sys.platform == "win32":
+                group = windows_children.Group(ends_with_parent=False)
+                ours.callback(group.close)
+                function = group.target(function)
+                new_child = partial(_WindowsChild, group)
+            else:
+                new_child = Child
             process = context.Process(  # type: ignore[attr-defined]  # only its subclasses declare Process
                 target=function, args=(its_control, its_output), name=process_name
             )
-            if threading.current_thread() is threading.main_thread():  # the process inherits this
-                theirs.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.SIG_IGN))
-            process.start()
+            if sys.platform == "win32":
+                process.start()
+                group.add(process.pid)
+            else:
+                if threading.current_thread() is threading.main_thread():  # the process inherits this
+                    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+                    theirs.callback(signal.signal, signal.SIGINT, handler)
+                process.start()
             readers: dict[Connection, Callable[[], bool]] = {
                 output: partial(_read_output, output, on_output),
                 control: partial(_read_message, control, on_message),
             }
-            return self._add(Child(name, process.pid, lambda: process.exitcode, on_end, readers, control))
+            return self._add(new_child(name, process.pid, lambda: process.exitcode, on_end, readers, control))
 
     def add_forked(self, name: str, pid: int, pipes: Mapping[Connection, Output], on_end: OnEnd) -> Child:
         """Supervise a process that the caller has forked. `pipes` has the callback for each output pipe."""
@@ -206,12 +262,11 @@ class Children:
     def kill(self) -> None:
         """Kill all processes, without waiting. Signal handlers may call this."""
         for child in self.running:
-            child.send_signal(signal.SIGKILL)
+            child.send_signal(SIGKILL)
 
     @contextlib.contextmanager
     def _starting(self, name: str) -> Iterator[tuple[contextlib.ExitStack, contextlib.ExitStack]]:
         """Guard a start. Yields a stack that is closed if it fails, and one that is always closed."""
-        require_posix(f"starting a process for {name}")
         with Interruptions() as interruptions, self._lock:
             interruptions.hold()
             try:
@@ -251,11 +306,28 @@ class Children:
                 self._news.release()
 
 
-def _pipe(
-    ours: contextlib.ExitStack, theirs: contextlib.ExitStack, *, duplex: bool
+@contextlib.contextmanager
+def output_descriptor(output: Connection) -> Iterator[int]:
+    """Yield a file descriptor that writes to the `output` of a child process."""
+    if sys.platform == "win32":
+        with open(win32.open_descriptor(output.fileno()), "wb", buffering=0) as file:
+            yield file.fileno()
+    else:
+        yield output.fileno()
+
+
+def _output_pipe(ours: contextlib.ExitStack, theirs: contextlib.ExitStack) -> tuple[Connection, Connection]:
+    if sys.platform == "win32":
+        ends = windows_children.output_pipe(CHUNK_BYTES)
+    else:
+        ends = Pipe(duplex=False)
+    return _entered(ends, ours, theirs)
+
+
+def _entered(
+    ends: tuple[Connection, Connection], ours: contextlib.ExitStack, theirs: contextlib.ExitStack
 ) -> tuple[Connection, Connection]:
-    here, there = Pipe(duplex)
-    return ours.enter_context(here), theirs.enter_context(there)
+    return ours.enter_context(ends[0]), theirs.enter_context(ends[1])
 
 
 def _read(child: Child, ready: Collection[object]) -> None:
@@ -267,7 +339,11 @@ def _read(child: Child, ready: Collection[object]) -> None:
 
 
 def _read_output(pipe: Connection, on_output: Output) -> bool:
-    if data := os.read(pipe.fileno(), CHUNK_BYTES):
+    try:
+        data = pipe.recv_bytes() if sys.platform == "win32" else os.read(pipe.fileno(), CHUNK_BYTES)
+    except (EOFError, BrokenPipeError):
+        return False
+    if data:
         on_output(data)
     return bool(data)
 
@@ -282,8 +358,9 @@ def _read_message(pipe: Connection, on_message: Callable[[Any], object]) -> bool
 
 
 def _finish(child: Child, code: int) -> None:
+    child.release()
     for _ in range(LAST_READS):
-        if not (ready := wait(list(child.readers), 0)):
+        if not (child.readers and (ready := wait(list(child.readers), LAST_READ_S))):
             break
         _read(child, ready)
     for pipe in child.readers:
@@ -299,24 +376,3 @@ def _logging_errors(child: Child) -> Iterator[None]:
         yield
     except Exception:  # without the watcher's thread, nobody would notice the end of a process
         logger.exception("cannot handle the output or the end of %s", child.name)
-
-
-def is_running(pid: int, word: str) -> bool:
-    """Tell whether a process exists and has this word in its command line, because pids are reused."""
-    file = Path(f"/proc/{pid}/cmdline")
-    if file.parent.parent.joinpath("self").exists():
-        try:
-            return word in file.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:
-            return False
-    command = ["ps", "-ww", "-o", "command=", "-p", str(pid)]
-    found = subprocess.run(command, capture_output=True, text=True, check=False)
-    return word in found.stdout
-
-
-def signal_name(exit_code: int) -> str:
-    """Return the name of the signal for a negative exit code."""
-    try:
-        return signal.Signals(-exit_code).name
-    except ValueError:  # most real-time signals have no name
-        return f"SIG{-exit_code}"

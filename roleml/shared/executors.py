@@ -14,17 +14,18 @@ from __future__ import annotations
 import itertools
 import logging
 import math
+import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 from types import BuiltinFunctionType
 from typing import Any
 
 from roleml.shared.forks import call_in_forks
+from roleml.shared.resources import is_starved
 from roleml.shared.waiting import poll_s
 
 logger = logging.getLogger("roleml.threads")
@@ -44,6 +45,9 @@ IDLE = 0.05
 #: The number of intervals of waiting after which one job begins beyond a pool's `memory_limit`.
 #: It doubles for each further job, since the others may only be waiting for a slow program.
 STALLS_OF_DEADLOCK = 20
+#: Without a clock for each thread, any thread of the process may be the busy one. Jobs then also count as
+#: waiting if they were at the same instruction after this many intervals in a row.
+UNMOVED_INTERVALS = 20
 _AT_ONCE = -math.inf
 
 
@@ -72,15 +76,17 @@ def _processor_clock() -> Callable[[], float]:
     return time.process_time
 
 
-def _is_starved(thread: threading.Thread | None) -> bool:
-    """Return True if a thread needs only a processor or the disk to continue. Only Linux tells this."""
-    if thread is None or thread.native_id is None:  # it is about to start
-        return True
-    try:
-        status = Path(f"/proc/self/task/{thread.native_id}/status").read_bytes()
-    except OSError:
-        return False
-    return b"State:\tR" in status or b"State:\tD" in status
+def _instructions(workers: Iterable[_Worker]) -> dict[_Worker, object] | None:
+    """Return the current instruction of each worker, or None if they have their own clocks or no threads."""
+    instructions: dict[_Worker, object] = {}
+    for worker in workers:
+        if worker.processor_s is not time.process_time or worker.thread is None:
+            return None
+        frame = sys._current_frames().get(worker.thread.ident or 0)
+        if frame is None:
+            return None
+        instructions[worker] = (frame.f_code, frame.f_lasti)
+    return instructions
 
 
 _here = threading.local()  # its `worker` is that of the current thread
@@ -301,6 +307,8 @@ class ElasticPool:
         """While jobs are queued, make room for them if the running ones only wait."""
         jobs_before = None
         used_before_s = 0.0
+        instructions_before = None
+        unmoved = 0
         stalls = 0
         while True:
             with self._lock:
@@ -311,9 +319,14 @@ class ElasticPool:
                 clocks = {worker.processor_s for worker in workers}
                 jobs = (self._begun, clocks)
                 used_s = sum(clock() for clock in clocks if clock is not None)
-            if jobs != jobs_before or used_s - used_before_s >= IDLE * interval_s:
+            instructions = _instructions(workers)
+            is_unmoved = instructions and jobs == jobs_before and instructions == instructions_before
+            unmoved = unmoved + 1 if is_unmoved else 0
+            instructions_before = instructions
+            is_busy = used_s - used_before_s >= IDLE * interval_s and unmoved < UNMOVED_INTERVALS
+            if jobs != jobs_before or is_busy:
                 stalls = 0
-            elif not any(_is_starved(worker.thread) for worker in workers):
+            elif not any(is_starved(worker.thread) for worker in workers):
                 stalls += 1
                 excess = max(len(workers) - (self.memory_limit or len(workers)), 0)
                 if self._make_room(is_deadlock=stalls >= STALLS_OF_DEADLOCK * 2**excess):

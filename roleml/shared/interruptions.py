@@ -15,6 +15,7 @@ from types import FrameType
 from typing import Any
 
 from roleml.shared import forks
+from roleml.shared.signals import break_as_interrupt, receive_parent_signals, signal_main_thread
 from roleml.shared.waiting import is_clock_virtual
 
 #: The pause before a signal is repeated that arrived where an exception would be lost.
@@ -49,19 +50,23 @@ class StopSignals:
         numbers: Sequence[int] = (signal.SIGINT, signal.SIGTERM),
     ) -> None:
         self.received: int | None = None
-        self._numbers = numbers
+        self._numbers = set(numbers)
         self._again = again or leave_at_once
         self._raises = True
         self._before: dict[int, Any] = {}
+        self._break = contextlib.ExitStack()
 
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():
+            receive_parent_signals()
+            self._break.enter_context(break_as_interrupt())
             for number in self._numbers:
                 is_ignored = partial(self._spares_children, number)
                 self._before[number] = forks.handle_signal(number, self._on_signal, is_ignored)
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._break.close()
         for number, handler in self._before.items():
             signal.signal(number, handler)
 
@@ -90,8 +95,7 @@ class StopSignals:
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         if _is_swallowing(frame):
-            main = threading.main_thread().ident or 0
-            again = threading.Timer(SWALLOWED_PAUSE_S, signal.pthread_kill, (main, number))
+            again = threading.Timer(SWALLOWED_PAUSE_S, signal_main_thread, (number,))
             again.daemon = True
             again.start()
             return
@@ -143,9 +147,11 @@ class Interruptions:
         self._holds = False
         self._spared = False
         self._held: KeyboardInterrupt | None = None
+        self._break = contextlib.ExitStack()
 
     def __enter__(self) -> Interruptions:
         if threading.current_thread() is threading.main_thread():
+            self._break.enter_context(break_as_interrupt())
             for number in (signal.SIGTERM, signal.SIGINT):
                 if callable(handler := signal.getsignal(number)):
                     self._handlers[number] = handler
@@ -153,6 +159,7 @@ class Interruptions:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._break.close()
         for number, handler in self._handlers.items():
             signal.signal(number, handler)
         if self._held is not None and not isinstance(error, KeyboardInterrupt):

@@ -16,10 +16,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
+from roleml.shared.posix import has_posix
+
 T = TypeVar("T")
 
-#: How long a signal may be left without an answer, if it did not end a wait.
-LOOK_S = 1.0
+#: How long a signal may be left without an answer, if it did not end a wait. On Windows, it never does.
+LOOK_S = 1.0 if has_posix() else 0.25
 #: The value of `time.time()` at the start of a virtual clock: Monday, 1 January 2001, 0:00 UTC.
 VIRTUAL_EPOCH_S = 978_307_200.0
 

@@ -34,9 +34,9 @@ from roleml.messaging.observers import new_session
 from roleml.messaging.stats import Sent
 from roleml.runs.run import Run
 from roleml.shared.importing import importing_from
-from roleml.shared.posix import require_posix
 from roleml.shared.usage import CommandError
 from roleml.shared.waiting import first_result
+from roleml.simulation.worker_processes.starting import require_process_support
 
 
 def run_apart(
@@ -60,7 +60,6 @@ def run_apart(
 
 def require_separable(experiment: Experiment) -> None:
     """Raise CommandError if the actors of an experiment cannot have their own processes."""
-    require_posix("--processes")
     if not experiment.conducted:
         raise CommandError(
             "--processes needs a run configuration, and this is a list of actors; run it with "
@@ -82,6 +81,7 @@ def require_separable(experiment: Experiment) -> None:
         )
     if experiment.devices:
         raise CommandError("device profiles work only within one process; remove --processes")
+    require_process_support(experiment)
 
 
 @contextmanager

@@ -14,7 +14,8 @@ from contextlib import ExitStack, suppress
 from multiprocessing.connection import Pipe
 from typing import NoReturn
 
-from roleml.shared.children import Child, Children, signal_name
+from roleml.shared.children import Child, Children
+from roleml.shared.signals import signal_name
 from roleml.shared.system_errors import explain
 from roleml.simulation import forking
 

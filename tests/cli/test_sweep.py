@@ -13,8 +13,8 @@ import pytest
 from roleml.cli.command import setting
 from roleml.cli.main import main, parser
 from roleml.cli.sweep.command import carry_out, plan
-from roleml.shared.children import is_running
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.process_tree import is_running
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
 from roleml.simulation import Experiment

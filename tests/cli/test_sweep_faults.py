@@ -14,7 +14,7 @@ import pytest
 from roleml.cli.main import main
 from roleml.runs.folder import CONFIG, LOG
 from roleml.runs.run import Run
-from roleml.shared.children import is_running
+from roleml.shared.process_tree import is_running
 from roleml.shared.yaml_files import save_yaml
 from roleml.simulation.sweep.faults import complete_list, faults_of, short_list
 from roleml.simulation.sweep.plan import PlannedRun

@@ -12,7 +12,7 @@ import pytest
 import torch
 
 from roleml import federated
-from roleml.shared.children import is_running
+from roleml.shared.process_tree import is_running
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
 from tests.hub.world import world_on

@@ -23,7 +23,7 @@ from roleml.hub.at_user.downloads import fetch
 from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.messages import OPEN, RunView
 from roleml.hub.common.signatures import public_key
-from roleml.shared.children import is_running
+from roleml.shared.process_tree import is_running
 from tests.broker.broker import Broker
 from tests.broker.provisioned import PASSWORD, provisioned
 from tests.programs import ROOT, Program

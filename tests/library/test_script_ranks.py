@@ -23,8 +23,8 @@ from roleml.library.script_clients.process import Script
 from roleml.library.script_clients.ranks import BatchDivider, RankAnswer, merge_answers
 from roleml.library.script_clients.rendezvous import Place, Rendezvous
 from roleml.library.script_clients.roles import ScriptTrainer
-from roleml.shared.children import is_running
 from roleml.shared.launchers import SITE_LAUNCHER
+from roleml.shared.process_tree import is_running
 from tests.actors import Actors
 
 pytestmark = pytest.mark.cold_starts

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,9 +14,17 @@ from typing import Any, NoReturn
 
 import pytest
 
-from roleml.shared.children import Children, signal_name
+from roleml.shared.children import Children
+from roleml.shared.process_tree import is_running
+from roleml.shared.signals import SIGKILL, signal_name
 
 pytestmark = pytest.mark.cold_starts
+
+SLEEP = "import time; time.sleep(600)"
+
+
+def python(program: str) -> list[str]:
+    return [sys.executable, "-u", "-c", program]
 
 
 @pytest.fixture
@@ -30,7 +39,7 @@ def test_all_output_arrives_before_the_end(children: Children) -> None:
     for _ in range(2):  # the second process needs a new watcher
         children.run(
             "a",
-            ["sh", "-c", "head -c 300000 /dev/zero; printf no >&2; exit 7"],
+            python("import sys; sys.stdout.write('x' * 300000); sys.stderr.write('no'); sys.exit(7)"),
             output=(out.extend, err.extend),
             on_end=lambda code: ends.append((code, len(out), bytes(err))),
         )
@@ -38,6 +47,7 @@ def test_all_output_arrives_before_the_end(children: Children) -> None:
     assert ends == [(7, 300_000, b"no"), (7, 600_000, b"nono")]
 
 
+@pytest.mark.posix
 def test_the_end_is_noticed_while_another_process_writes_to_the_pipe(children: Children) -> None:
     child = children.run("a", ["sh", "-c", "yes & exit 3"], output=(len, len))  # `yes` ends with its pipe
     children.wait_for(lambda: not children.running)
@@ -46,15 +56,49 @@ def test_the_end_is_noticed_while_another_process_writes_to_the_pipe(children: C
 
 def test_only_a_process_that_does_not_stop_is_killed(children: Children) -> None:
     out, reports = bytearray(), list[str]()
-    willing = children.run("a", ["sleep", "600"], output=(len, len))
+    program = "from roleml.shared.signals import *; receive_parent_signals(); " + SLEEP
+    willing = children.run("a", python(program), output=(len, len))
     children.stop(600, report=reports.append)
-    stubborn = children.run("b", ["sh", "-c", "trap '' TERM; echo; exec sleep 600"], output=(out.extend, len))
+    program = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(); " + SLEEP
+    stubborn = children.run("b", python(program), output=(out.extend, len))
     children.wait_for(lambda: out)
     children.stop(0.01, report=reports.append)
-    assert (willing.exit_code, stubborn.exit_code) == (-signal.SIGTERM, -signal.SIGKILL)
+    assert (willing.exit_code, stubborn.exit_code) == (-signal.SIGTERM, -SIGKILL)
     assert reports == ["terminating b: still running after 0.01 s"]
 
 
+def test_a_process_that_is_told_to_stop_can_clean_up(children: Children) -> None:
+    program = """
+from roleml.shared.interruptions import Interruption, StopSignals
+from roleml.shared.waiting import Milestone
+try:
+    with StopSignals():
+        print("ready")
+        Milestone().wait()
+except Interruption as interruption:
+    print("cleaned up")
+    raise SystemExit(interruption.exit_code)
+"""
+    out = bytearray()
+    child = children.run("a", python(program), output=(out.extend, print))
+    children.wait_for(lambda: out.endswith(b"\n") or not children.running)
+    children.stop(600)
+    assert (child.exit_code, out.decode().splitlines()) == (143, ["ready", "cleaned up"])
+
+
+def test_killing_a_group_kills_grandchildren(children: Children) -> None:
+    grandchild = python("import os; print(os.getpid()); " + SLEEP)
+    out = bytearray()
+    program = f"import subprocess, sys; subprocess.run({grandchild!r}, stdout=sys.stdout)"
+    child = children.run("a", python(program), output=(out.extend, print))
+    children.wait_for(lambda: out.endswith(b"\n") or not children.running)
+    assert is_running(int(out), "sleep")
+    child.kill_group()
+    children.wait_for(lambda: not children.running and not is_running(int(out), "sleep"))
+    assert child.exit_code == -SIGKILL
+
+
+@pytest.mark.posix
 def test_a_failed_start_leaves_nothing_open(children: Children, tmp_path: Path) -> None:
     before = set(os.listdir("/dev/fd"))
     with pytest.raises(ChildProcessError) as raised:
@@ -69,7 +113,7 @@ def test_no_process_starts_without_a_watcher(children: Children, monkeypatch: py
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
     with pytest.raises(ChildProcessError, match="ulimit -u"):
-        children.run("a", ["sleep", "600"], output=(len, len))
+        children.run("a", python(SLEEP), output=(len, len))
     assert not children.running
 
 
@@ -85,7 +129,7 @@ def test_ctrl_c_during_a_start_does_not_lose_the_process(
 
     monkeypatch.setattr(subprocess, "Popen", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        children.run("a", ["sleep", "600"], output=(len, len))
+        children.run("a", python(SLEEP), output=(len, len))
     assert [child.name for child in children.running] == ["a"]
 
 
@@ -95,13 +139,14 @@ def test_errors_of_callbacks_do_not_end_the_supervision(
     def fail(_: object) -> NoReturn:
         raise OSError("the disk is full")
 
-    child = children.run("a", ["echo"], output=(fail, fail), on_end=fail)
+    child = children.run("a", python("print()"), output=(fail, fail), on_end=fail)
     children.wait_for(lambda: not children.running)
     assert child.exit_code == 0
     assert "the disk is full" in caplog.text
 
 
-@pytest.mark.parametrize(("word", "end"), [("read", signal.SIGTERM), ("another program", signal.SIGKILL)])
+@pytest.mark.posix
+@pytest.mark.parametrize(("word", "end"), [("read", signal.SIGTERM), ("another program", SIGKILL)])
 def test_an_adopted_process_is_stopped_unless_its_pid_was_reused(
     children: Children, word: str, end: int
 ) -> None:
@@ -120,6 +165,7 @@ def test_each_signal_has_a_name() -> None:
     assert [signal_name(-9), signal_name(-40)] == ["SIGKILL", "SIG40"]
 
 
+@pytest.mark.posix
 def test_last_messages_are_read_and_a_pipe_that_others_keep_open_is_closed(children: Children) -> None:
     class Process:
         """A process that ends at once, and whose own child has inherited its pipes."""

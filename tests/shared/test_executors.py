@@ -210,11 +210,41 @@ def test_a_pool_does_not_grow_while_a_job_computes(monkeypatch: pytest.MonkeyPat
     assert done.wait(DEADLINE_S)
 
 
+@pytest.fixture
+def busy_process(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """The only clock of a system without one for each thread, while some thread computes all the time."""
+    clock = Mock(side_effect=time.monotonic)
+    monkeypatch.setattr(executors, "time", SimpleNamespace(process_time=clock, sleep=time.sleep))
+    monkeypatch.setattr(executors, "is_starved", lambda _: False)
+    return clock
+
+
+@pytest.mark.usefixtures("busy_process")
+def test_without_clocks_for_threads_another_busy_thread_does_not_keep_jobs_in_a_deadlock() -> None:
+    tested = ElasticPool(limit=1, grow_after_s=0.001)
+    assert nested(tested, 3, lambda other: other.wait(DEADLINE_S)).wait(DEADLINE_S)
+
+
+def test_without_clocks_for_threads_a_job_that_moves_on_counts_as_computing(
+    busy_process: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(executors, "_instructions", lambda _: {"job": busy_process.call_count})
+    tested = ElasticPool(limit=1, grow_after_s=0.001)
+    begun, go_on, done = threading.Event(), threading.Event(), threading.Event()
+    tested.compute(lambda: (begun.set(), go_on.wait(DEADLINE_S)))
+    assert begun.wait(DEADLINE_S)
+    tested.compute(done.set)
+    wait_until(lambda: busy_process.call_count > 2 * executors.UNMOVED_INTERVALS)
+    assert tested.limit == 1
+    go_on.set()
+    assert done.wait(DEADLINE_S)
+
+
 def test_a_pool_does_not_grow_while_a_job_gets_too_little_of_a_processor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     is_starved = Mock(return_value=True)
-    monkeypatch.setattr(executors, "_is_starved", is_starved)
+    monkeypatch.setattr(executors, "is_starved", is_starved)
     tested = ElasticPool(limit=1, grow_after_s=0.005)
     done = threading.Event()
     tested.compute(lambda: done.wait(DEADLINE_S))
@@ -226,11 +256,11 @@ def test_a_pool_does_not_grow_while_a_job_gets_too_little_of_a_processor(
 
 
 def test_linux_tells_a_thread_that_can_run_from_one_that_waits() -> None:
-    assert executors._is_starved(threading.current_thread()) == (sys.platform == "linux")
+    assert executors.is_starved(threading.current_thread()) == (sys.platform == "linux")
     done = threading.Event()
     thread = threading.Thread(target=done.wait, args=(DEADLINE_S,))
     thread.start()
-    wait_until(lambda: not executors._is_starved(thread))
+    wait_until(lambda: not executors.is_starved(thread))
     done.set()
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from roleml.core.builders.errors import ConfigError
+from roleml.shared import resources
 from roleml.simulation import memory
 from roleml.simulation.actors.task_limit import cores
 
@@ -16,8 +17,9 @@ from roleml.simulation.actors.task_limit import cores
 @pytest.fixture
 def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The folder that stands for those of the system."""
-    monkeypatch.setattr(memory, "Path", lambda name: tmp_path / Path(name).name)
-    monkeypatch.setattr(memory, "_GROUP", tmp_path)
+    monkeypatch.setattr(resources, "IS_LINUX", True)
+    monkeypatch.setattr(resources, "Path", lambda name: tmp_path / Path(name).name)
+    monkeypatch.setattr(resources, "_GROUP", tmp_path)
     return tmp_path
 
 
@@ -36,7 +38,7 @@ def test_shared_pages_are_not_the_memory_of_a_worker(files: Path) -> None:
 
 
 @pytest.mark.usefixtures("files")
-def test_on_other_systems_there_is_no_limit() -> None:
+def test_without_the_files_of_the_kernel_there_is_no_limit() -> None:
     assert (memory.available_bytes(), memory.own_bytes()) == (math.inf, 0)
 
 

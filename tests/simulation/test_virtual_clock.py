@@ -18,7 +18,7 @@ import pytest
 import yaml
 
 from roleml.core.builders.errors import ConfigError
-from roleml.shared.children import is_running
+from roleml.shared.process_tree import is_running
 from roleml.shared.usage import CommandError
 from roleml.simulation import (
     DeadlockError,

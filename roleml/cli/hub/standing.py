@@ -14,7 +14,7 @@ from roleml.cli.hub import init
 from roleml.hosting.foreground import telling
 from roleml.hosting.launch import BROKER_VARIABLE
 from roleml.shared.extras import training_packages_advice
-from roleml.shared.posix import require_posix
+from roleml.shared.posix import has_posix, require_posix
 from roleml.shared.usage import CommandError
 
 HUB = """\
@@ -85,10 +85,14 @@ def run_hub(arguments: argparse.Namespace) -> int:
 
 @telling("roleml join")
 def run_join(arguments: argparse.Namespace) -> int:
-    require_posix("a site")
     from roleml.hub.at_site import program
 
     options = _program_arguments(arguments, "name", "labels", "script", "accept_keys")
+    if arguments.systemd and not has_posix():
+        raise CommandError(
+            'Windows has no systemd; use the Task Scheduler, as "Start the site after each reboot" in '
+            "docs/deploy/site-owner.md describes"
+        )
     if arguments.systemd:
         return _print_unit("join", options)
     return program.run_device(**options)

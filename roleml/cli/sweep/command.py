@@ -16,6 +16,7 @@ from roleml.cli.launch import chosen_broker
 from roleml.cli.simulate import add_clock, add_start_times
 from roleml.cli.watching import add_tracking
 from roleml.runs.folder import CODE, LOG, RUNS, holds_run
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.interruptions import Interruption, StopSignals
 from roleml.shared.limits import LIMITS
 from roleml.shared.posix import require_posix
@@ -136,7 +137,6 @@ def register(commands: Any) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Carry out the runs that are not complete, compare all, and return the exit code."""
-    require_posix("a sweep")
     from roleml.shared.launchers import launcher_command
     from roleml.simulation.sweep.options import find_config, read_sweep
     from roleml.simulation.sweep.plan import incomparable
@@ -220,7 +220,7 @@ def list_faults(runs: list[PlannedRun], failed: list[PlannedRun]) -> None:
 
     file = runs[0].folder.parent / FAILED
     if not failed:
-        file.unlink(missing_ok=True)
+        delete_file(file)
         print(
             f"no fault in {counted(sum(each.done for each in runs), 'run')}; a sweep cannot find races "
             "between two blocking points, or faults of RabbitMQ"
@@ -249,6 +249,7 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
         with_guesses_of_earlier_runs,
     )
     from roleml.simulation.virtual.caller import require_clock
+    from roleml.simulation.worker_processes.starting import require_process_support
 
     is_run = Path(options.config).is_dir()
     changes = {"commands": arguments.instructions, "track": arguments.track, "seed": arguments.seed}
@@ -290,7 +291,11 @@ def plan(arguments: argparse.Namespace, options: SweepOptions) -> list[PlannedRu
             "--again repeats them as this version trains"
         )
         runs = comparable
+    require_process_support(experiment)
+    if any(each.workers > 1 for each in runs):
+        require_posix("the option 'workers'")
     if any(each.is_virtual for each in runs):
+        require_posix("the virtual clock")
         require_clock(experiment, chosen_broker(None, ""))  # once, instead of in each run
     changed: set[str] = set()
     for each in () if arguments.again else runs:

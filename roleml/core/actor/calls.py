@@ -18,7 +18,7 @@ from roleml.core.actor.idempotency import TaskName
 from roleml.core.actor.kept_payloads import NOT_KEPT, REFERENCE, KeptPayload, KeptVersions, PayloadVersion
 from roleml.core.actor.starting import WAIT_KEY, Starting, is_member
 from roleml.core.actor.status import RoleStatusManager
-from roleml.core.actor.task_children import ended_children, is_caused_by_stop
+from roleml.core.actor.task_children import is_caused_by_stop
 from roleml.core.context import Context, RoleInstanceID, as_instance
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MARK, HandlerProperties
@@ -42,6 +42,7 @@ from roleml.messaging.server import Job, NotTakenError, Request
 from roleml.messaging.transport import Absence
 from roleml.shared.executors import Instant, Started
 from roleml.shared.forks import REMEDY, warn_once_among_siblings
+from roleml.shared.process_tree import ended_children
 from roleml.shared.suggestions import did_you_mean
 
 T = TypeVar("T")
@@ -443,6 +444,10 @@ class Calls:
         try:
             message = as_message(request.content)
         except TypeError as e:
+            if source.actor_name != target.actor_name:  # its sender is not written in Python
+                logger.warning(
+                    "cannot read a request of %s for %s.%s: %s", source.actor_name, target, channel, e
+                )
             raise _not_a_message(e, target, channel) from None
         if name in self._kept_payloads or REFERENCE in message.payloads:
             message = self._with_kept_payload(served, source, channel, message)

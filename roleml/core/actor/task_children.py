@@ -11,10 +11,10 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor
-from functools import partial
 
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting
+from roleml.shared.process_tree import ended_children
 from roleml.shared.waiting import LOOK_S
 
 #: A task may notice the death of a child before the main thread notices the same signal.
@@ -24,15 +24,6 @@ _EXIT_DELAY_S = 0.1
 _PAUSE_S = 0.01
 #: A pool passes on a worker's interruption, and a pipe closes before the system reports the worker's end.
 _ERRORS_OF_LOST_WORKERS = (KeyboardInterrupt, BrokenExecutor, EOFError, ConnectionError)
-
-#: Returns a value that changes whenever this process has collected the exit code of a child.
-ended_children: Callable[[], object]
-try:
-    import resource
-except ImportError:  # Windows lacks it
-    ended_children = tuple
-else:
-    ended_children = partial(resource.getrusage, resource.RUSAGE_CHILDREN)
 
 
 def is_caused_by_stop(error: BaseException, ended_before: object, is_stopping: Callable[[], bool]) -> bool:

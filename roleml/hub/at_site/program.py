@@ -39,6 +39,9 @@ from roleml.messaging.rabbitmq.errors import may_pass, queues_refused
 from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import Presence
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.posix import has_posix, require_posix
+from roleml.shared.private_files import create_private_folder
+from roleml.shared.process_tree import require_process_table
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import load_yaml
@@ -47,9 +50,9 @@ logger = logging.getLogger("roleml.hub")
 
 S = TypeVar("S", bound=Settings)
 #: The pause between two calls of `Supervisor.tend`. Without work, it grows to the second time, which spares
-#: a battery. New orders end it immediately.
+#: a battery. New orders end it immediately. On Windows, Ctrl-C has to wait for its end.
 TEND_S = 0.25
-IDLE_TEND_S = 5.0
+IDLE_TEND_S = 5.0 if has_posix() else 1.0
 #: The pauses between attempts to reach a broker that is not up yet.
 FIRST_PAUSE_S = 0.25
 LONGEST_PAUSE_S = 5.0
@@ -66,7 +69,7 @@ class ReloadingSettings(Generic[S]):
 
     def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
         self._file = file
-        self._read: Callable[[], S] = lambda: read_settings(cls, file, **given)
+        self._read: Callable[[], S] = lambda: _supported(read_settings(cls, file, **given))
         self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
         self._settings = self._read()
         self._lock = threading.Lock()
@@ -118,6 +121,16 @@ class ReloadingSettings(Generic[S]):
             self._gone_s = min(self._gone_s, time.monotonic())
             if time.monotonic() - self._gone_s >= SAVING_S:
                 raise CommandError(_EMPTY if stat else "it does not exist")
+
+
+def _supported(settings: S) -> S:
+    """Return the settings. Raises CommandError for a key that Windows cannot honour."""
+    if settings.sandbox is not None:
+        require_posix("the rule 'sandbox'", systems="Linux")
+    for key in ("script", "launcher"):
+        if getattr(settings, key, None):
+            require_posix(f"a site with the key {key!r}")
+    return settings
 
 
 def run_device(file: Path | None, ready_file: Path | None = None, **given: Any) -> int:
@@ -189,7 +202,8 @@ def stand_by(
     `file` of settings is invalid, and the machine then pauses.
     """
     folder = Path(settings().folder or f"roleml-{name}").absolute()
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    require_process_table()
+    create_private_folder(folder)
     if settings().trusts:
         require_cryptography()
     if ready_file is not None:

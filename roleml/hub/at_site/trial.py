@@ -7,6 +7,7 @@ budget, so the site has nothing that it could tell the hub.
 from __future__ import annotations
 
 import logging
+import os
 import shutil
 import subprocess
 import sys
@@ -98,7 +99,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
     if obstacle:
         raise CommandError(f"the site does not try run {id}, since {CANNOT_START}: {obstacle}")
     (device_folder / "trials").mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=device_folder / "trials") as name:
+    with tempfile.TemporaryDirectory(dir=device_folder / "trials", ignore_cleanup_errors=True) as name:
         folder = Path(name)
         (folder / "results").mkdir()
         shutil.copy(stored / SUBMISSION, folder)
@@ -109,6 +110,7 @@ def try_run(record: SiteRecord, id: str) -> tuple[bool, str]:
         if settings.sandbox is None:
             environment = process_environment(settings, device_folder, NO_BROKER_URL)
             environment.pop("ROLEML_BROKER_PASSWORD", None)
+            environment["PYTHONIOENCODING"] = "utf-8:backslashreplace"
             has_worked, output = _run_to_end(words, cwd=folder, env=environment)
         else:
             has_worked, output = _run_in_sandbox(words, RunSandbox(trial, folder, job.login_files), folder)
@@ -150,5 +152,5 @@ def _run_to_end(words: list[str], **options: Any) -> tuple[bool, str]:
         )
     except subprocess.TimeoutExpired:
         return False, f"the trial has not ended within {TIMEOUT_S / 60:g} minutes"
-    output = process.stdout.decode(errors="replace").rstrip()
+    output = process.stdout.decode(errors="replace").replace(os.linesep, "\n").rstrip()
     return process.returncode == 0, output or f"its process has ended with the code {process.returncode}"

@@ -28,7 +28,7 @@ BROKER = "ROLEML_RUN_BROKER"
 #: Its value in an owner's trial, which sends nothing.
 NO_BROKER_URL = "embedded://trial"
 #: The signal for the end of a run. After SIGTERM, the run continues in another process.
-END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # a user on Windows imports this module too
+END = getattr(signal, "SIGUSR1", signal.SIGTERM)  # Windows lacks it; only a hub tells the two apart
 #: The exit codes of a process whose login, or whose queues, the broker has refused. An outage is `NO_BROKER`.
 NO_LOGIN = 77
 NO_QUEUES = 78

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import os
 import signal
 import sys
 import threading
@@ -27,7 +26,8 @@ from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
-from roleml.shared.printable import printable
+from roleml.shared.printable import encodable, printable
+from roleml.shared.signals import signal_main_thread
 
 #: The relationship that lists the native roles of all actors that the Conductor has deployed to.
 DEPLOYED = "deployed"
@@ -152,7 +152,8 @@ class Conductor(Role, Runnable):
         key = self.key_of(" ".join([words.target, words.channel, *words.arguments]))
         result = self._result_of(target, words.channel, named_values(words.arguments), key)
         if (self.takes_input or self.cli.reads_input) and result is not None:
-            print(printable(str(result), indent=""))  # noqa: T201  # the answer to the command
+            answer = encodable(printable(str(result), indent=""), sys.stdout)
+            print(answer)  # noqa: T201  # the answer to the command
         return result
 
     def _result_of(
@@ -263,4 +264,4 @@ class Conductor(Role, Runnable):
         if self._base is not None:
             failed = self.cli.ends_at_failure and self.cli.failure is not None
             self._base.exit_code = 1 if failed else 0
-        os.kill(os.getpid(), signal.SIGINT)
+        signal_main_thread(signal.SIGINT)

@@ -7,7 +7,6 @@ import logging
 import math
 import os
 import re
-import signal
 import socket
 import sys
 import threading
@@ -22,10 +21,11 @@ from typing import Any, NoReturn
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.script_clients.rendezvous import FOLDER, LAUNCHED, Rendezvous
 from roleml.library.trainers.current_client import CLIENT, ROUND, SEED
-from roleml.shared.children import POLL_S, Children, signal_name
+from roleml.shared.children import POLL_S, Children
 from roleml.shared.forks import close_in_forks
-from roleml.shared.launchers import descendants, end_processes
 from roleml.shared.posix import require_posix
+from roleml.shared.process_tree import descendants, end_processes
+from roleml.shared.signals import signal_name
 
 logger = logging.getLogger("roleml.scripts")
 
@@ -131,8 +131,7 @@ class RunningScript:
         if exit_code or not self._is_finishing:
             self._lifeline.close()
             for child in self._children.running:  # its group has the ranks that have not reached the loop
-                with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(child.pid, signal.SIGKILL)
+                child.kill_group()
 
     def _send(self, message: Any) -> None:
         if self._is_pending:  # the replies to a message whose task was cancelled

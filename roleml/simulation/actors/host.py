@@ -36,6 +36,7 @@ from roleml.runs.defaults import with_defaults
 from roleml.shared.allocator import reuse_freed_memory
 from roleml.shared.forks import avoid_inherited_threads
 from roleml.shared.interfaces import Runnable
+from roleml.shared.resources import own_bytes
 from roleml.shared.running_passes import all_passes
 from roleml.simulation.actors.dormant import DormantActors
 from roleml.simulation.actors.feed import Feed, Logged
@@ -44,7 +45,6 @@ from roleml.simulation.actors.movable import ActorStates
 from roleml.simulation.actors.restartable import SimulatedProcess, use_one_thread_of_torch
 from roleml.simulation.actors.task_limit import TaskLimit, cores_for_worker
 from roleml.simulation.groups.trainer import CLIENTS, GROUPS
-from roleml.simulation.memory import own_bytes
 from roleml.simulation.simulated_devices.availability import ALWAYS
 from roleml.simulation.simulated_devices.device import device_of
 from roleml.simulation.simulated_devices.timeline import Timeline

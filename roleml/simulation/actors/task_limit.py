@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from roleml.shared.clock import shared_clock
 from roleml.shared.executors import shared_pool
-from roleml.simulation.memory import cpu_quota
+from roleml.shared.resources import cpu_quota
 
 #: The interval at which the limit is chosen.
 INTERVAL_S = 0.1

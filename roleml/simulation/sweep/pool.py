@@ -13,7 +13,7 @@ from roleml.library.models.turns import FIRST_WORKER_VARIABLE
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
-from roleml.shared.launchers import descendants, end_processes
+from roleml.shared.process_tree import descendants, end_processes
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.sweep.plan import PlannedRun
 from roleml.simulation.sweep.ranking import EarlyEnd

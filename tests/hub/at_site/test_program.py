@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import signal
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -29,6 +28,7 @@ from roleml.hub.site_rules.settings import DeviceSettings, HubSettings, read_set
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.errors import name_taken
 from roleml.shared.children import Children
+from roleml.shared.resources import Usage
 from roleml.shared.usage import CommandError
 
 URL = "amqp://north@127.0.0.1:1"
@@ -148,7 +148,8 @@ def reports(
     """Let a process with a handler and 100 MB report every two seconds. Return its exit code and reports."""
     clock = iter(range(10, 99, 2))
     monkeypatch.setattr(activity, "time", SimpleNamespace(monotonic=clock.__next__, sleep=lambda _: None))
-    monkeypatch.setattr(activity, "_usage", iter(usage).__next__)
+    figures = (Usage(seconds, megabytes * 10**6) for seconds, megabytes in usage)
+    monkeypatch.setattr(activity, "usage_with_descendants", figures.__next__)
     monkeypatch.setattr(activity, "os", SimpleNamespace(write=os.write, _exit=sys.exit))
     with file.open("wb") as pipe:
         reporter = Reporter(pipe.fileno(), 100)
@@ -180,19 +181,9 @@ def test_a_process_reports_its_idle_time_until_it_needs_too_much_memory(
 def test_a_process_without_a_supervisor_kills_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
     system = Mock(write=Mock(side_effect=BrokenPipeError), getpid=lambda: 7)
     monkeypatch.setattr(activity, "os", system)
+    monkeypatch.setattr(activity, "kill_group", system.kill_group)
     Reporter(-1, None).leave(0)
-    system.killpg.assert_called_once_with(7, signal.SIGKILL)
-
-
-def test_the_usage_of_a_process_includes_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(activity, "sys", SimpleNamespace(platform="linux"))
-    monkeypatch.setattr(activity, "time", SimpleNamespace(process_time=lambda: 1.0))
-    monkeypatch.setattr(activity, "resource", Mock(getrusage=lambda _: SimpleNamespace(ru_maxrss=1000)))
-    monkeypatch.setattr(activity, "_usage_of_descendants", lambda _: [(2.0, 3_000_000)])
-    monkeypatch.setattr(activity, "_proportional_bytes", lambda _: None)
-    assert activity._usage() == (3.0, 4.024)
-    monkeypatch.setattr(activity, "_proportional_bytes", lambda _: 500_000)  # the child shares its pages
-    assert activity._usage() == (3.0, 3.5)
+    system.kill_group.assert_called_once_with(7)
 
 
 def test_without_a_limit_a_machine_works_on_a_file_system_that_reports_no_space(

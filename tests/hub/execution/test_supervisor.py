@@ -30,6 +30,7 @@ from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.record_tables import run_details
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.runs.run import Run
+from roleml.shared.signals import SIGKILL
 
 URL = "amqp://north:secret@127.0.0.1:1/study"
 ONE, TWO = Assignment(1, "alice", "one", {"client1": "north"}), Assignment(2, "bob", "two", {"a": "north"})
@@ -44,6 +45,9 @@ class Process:
 
     def send_signal(self, number: int) -> None:
         self.signals.append(number)
+
+    def kill_group(self) -> None:
+        self.signals.append(SIGKILL)
 
     def report(self, state: str, **fields: Any) -> None:
         self.write(json.dumps(asdict(Activity(state, **fields))).encode() + b"\n")
@@ -98,7 +102,6 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine
     monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: machine.now))
     monkeypatch.setattr(module, "delete_actors", machine.delete)
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=machine.free))
-    monkeypatch.setattr("os.killpg", lambda pid, number: machine.started[pid].send_signal(number))
     yield machine
     monkeypatch.undo()
 
@@ -180,7 +183,7 @@ def test_a_process_has_a_successor_unless_it_has_finished_or_failed_by_its_own_f
     machine.started[0].write(b"{half a line")
     machine.end(code)
     assert machine.parts.activities() == {"one": Activity(after, position="round 2")}
-    assert machine.started[0].signals == [signal.SIGKILL]  # for the processes that it has started
+    assert machine.started[0].signals == [SIGKILL]  # for the processes that it has started
     machine.after(0.5)
     assert len(machine.started) == 1
     machine.after(0.5)
@@ -216,7 +219,7 @@ def test_an_ended_run_is_told_then_killed_and_leaves_before_the_next_begins(
     machine.after(patience_s)
     assert [each.signals for each in machine.started] == [[END]]
     machine.after(0.5)
-    assert [each.signals for each in machine.started] == [[END, signal.SIGKILL]]
+    assert [each.signals for each in machine.started] == [[END, SIGKILL]]
     machine.end(-9)
     assert machine.started[0].folder.exists()
     machine.after(0)
@@ -286,7 +289,7 @@ def test_a_process_that_cannot_start_fails_its_part(machine: Machine) -> None:
 def test_closing_ends_the_processes_with_their_children(machine: Machine) -> None:
     machine.begin(ONE, TWO)
     machine.parts.close()
-    assert (machine.stops, [each.signals for each in machine.started]) == ([2], [[signal.SIGKILL]] * 2)
+    assert (machine.stops, [each.signals for each in machine.started]) == ([2], [[SIGKILL]] * 2)
 
 
 def test_the_queues_of_an_earlier_process_are_deleted_once_the_broker_answers(machine: Machine) -> None:

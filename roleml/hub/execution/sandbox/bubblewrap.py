@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from roleml.hub.execution.sandbox.file_view import FileView
-from roleml.shared.launchers import descendants
+from roleml.shared.process_tree import descendants
 
 #: The working directory of bubblewrap itself. In a run's folder, it could load a library of that run.
 START_FOLDER = "/"

@@ -24,9 +24,10 @@ from roleml.messaging.rabbitmq.private.node import (
     speaks_amqp,
 )
 from roleml.messaging.rabbitmq.private.server import Server
-from roleml.shared.children import Child, Children, is_running
+from roleml.shared.children import Child, Children
 from roleml.shared.errors import RoleMLError
 from roleml.shared.posix import require_posix
+from roleml.shared.process_tree import is_running
 from roleml.shared.replacing import replace_secret
 
 __all__ = [
