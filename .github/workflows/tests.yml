@@ -1,4 +1,4 @@
-# Each job calls a target of the Makefile, so the same command repeats a failure on your machine.
+# Each job calls a target of the Makefile, so the same command repeats a failure on your machine. Windows has no make.
 name: tests
 
 on:
@@ -31,6 +31,29 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make unit
+
+  windows:
+    name: the tests of make unit (Python ${{ matrix.python }}, Windows)
+    runs-on: windows-2025
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.10", "3.14"]
+    steps:
+      - run: git config --global core.autocrlf false # the same bytes as on Linux
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m pip install --constraint constraints.txt --editable ".[unit]"
+      # UNIT and TESTS of the Makefile
+      - run: >-
+          python -m pytest --numprocesses 3
+          --hypothesis-profile quick -m "not broker and not slow and not extra" --cold-starts
+          tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
 
   full:
     name: make ${{ matrix.targets }}

@@ -5,6 +5,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator
+from contextlib import nullcontext
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -163,6 +164,21 @@ def test_log_files_stay_below_their_limit_and_keep_the_newest_lines(tmp_path: Pa
     assert "line 20 of start 2" in kept
     assert "of start 0" not in kept
     assert all(file.stat().st_size == 900_000 for file in others)
+
+
+def test_no_line_is_lost_while_another_program_reads_the_log(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Windows cannot rename the open file, so the rollover comes later there."""
+    file = tmp_path / "a.log"
+    configure_logging("a", file=file, file_limit_mb=1)
+    for number in range(16):
+        with file.open("rb") if 6 <= number < 14 else nullcontext():
+            logger.info("%s line %d.", "y" * 50_000, number)
+    kept = "".join(part.read_text() for part in tmp_path.iterdir())
+    assert sorted(map(int, re.findall(r"line (\d+)\.", kept))) == list(range(16))
+    assert file.stat().st_size < 250_000
+    assert not capsys.readouterr().err
 
 
 def test_log_files_can_be_unlimited(tmp_path: Path) -> None:

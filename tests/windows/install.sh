@@ -36,7 +36,7 @@ private_apt() {
 }
 
 download_wine() {
-    # shellcheck disable=SC2016  # apt-get fills in the field
+    # shellcheck disable=SC1091,SC2016  # apt-get fills in the fields
     archive=$(apt-get indextargets --no-release-info --format '$(RELEASE) $(REPO_URI)' |
         awk -v release="$(. /etc/os-release && echo "$VERSION_CODENAME")" '$1 == release && /\/debian\/?$/ {print $2; exit}')
     if [ -z "$archive" ]; then

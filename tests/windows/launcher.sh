@@ -6,7 +6,8 @@ programs=$folder/wine/usr/lib/wine
 export WINEPREFIX="$folder/prefix" WINEDEBUG=-all
 export WINEPATH="Z:$folder/cpython/Library/bin"
 # Wine must not download Mono and Gecko, or write menus. Python gets Microsoft's C runtime instead of Wine's.
-export WINEDLLOVERRIDES='mscoree,mshtml,winemenubuilder.exe=;ucrtbase=n,b'
+# Without the mount manager, which `os.stat` would ask each time, that function is several times as fast.
+export WINEDLLOVERRIDES='mscoree,mshtml,mountmgr.sys,winemenubuilder.exe=;ucrtbase=n,b'
 # With this locale, Windows has the code page 1252, as in western Europe and America.
 export LC_ALL=C.UTF-8
 unset DISPLAY TERM TMPDIR PYTHONIOENCODING PYTHONUTF8
