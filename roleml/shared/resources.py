@@ -174,6 +174,6 @@ def _read_numbers(file: Path) -> dict[str, int]:
 def _read_kernel_file(file: Path) -> str:
     """Return the text of a file of the kernel, or '' if this system does not have it."""
     try:
-        return file.read_text(errors="surrogateescape")
+        return file.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:
         return ""
