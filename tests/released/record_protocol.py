@@ -354,6 +354,7 @@ def record_waiting(recording, driver, worker, client):
     client.add_role("spare", rml.Role())  # the actor announces this, and its callers ask for outcomes
     client.start_role("spare")
     recording.wait_for(kind="service", question=1)
+    driver.call(WORKER, "count", {"w": []})  # it follows the question, which must find the call running
     worker.may_end.release(2)
     caller.join()
 
