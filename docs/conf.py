@@ -24,7 +24,8 @@ api_reference = importlib.import_module("api_reference")
 #: the pages outside of docs/ that the manual links to, and their pictures
 BESIDE_PROGRAMS = [
     "CHANGELOG.md",
-    "examples/**/README.md",
+    "examples/README.md",
+    "examples/*/README.md",
     "examples/*/*.png",
     "b*/README.md",
     "tests/faults/RESULTS.md",

@@ -17,6 +17,7 @@ from typing import Any
 import api_reference
 import method_options
 import option_files
+import protocol_tables
 
 from roleml.cli.explain.pages import codes, file_name, title
 from roleml.core.builders.actor import CONVERTED_KEYS, BaseActorBuilder
@@ -277,11 +278,12 @@ def feature_table() -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def with_tables(name: str, tables: str) -> dict[Path, str]:
-    """Return a page of the manual with these tables between its marks `begin of` and `end of`."""
+def with_tables(name: str, *tables: str) -> dict[Path, str]:
+    """Return a page of the manual with one of these texts between each `begin of` and its `end of`."""
     page = (DOCS / name).read_text(encoding="utf-8")
-    marked = re.compile(r"(?s)(<!-- begin of .*?\n).*(<!-- end of )")
-    return {DOCS / name: marked.sub(lambda marks: f"{marks[1]}\n{tables}\n{marks[2]}", page)}
+    marked = re.compile(r"(?s)(<!-- begin of .*?\n).*?(<!-- end of )")
+    texts = iter(tables)
+    return {DOCS / name: marked.sub(lambda marks: f"{marks[1]}\n{next(texts)}\n{marks[2]}", page)}
 
 
 def files() -> dict[Path, str]:
@@ -290,6 +292,7 @@ def files() -> dict[Path, str]:
         DOCS / "reference/keys.md": keys(),
         **with_tables("reference/troubleshooting.md", error_codes()),
         **with_tables("methods/architectures.md", feature_table()),
+        **with_tables("reference/protocol.md", protocol_tables.queues(), protocol_tables.type_tags()),
         **api_reference.files(),
         DOCS / "actor.schema.json": json.dumps(json_schema(), indent=2) + "\n",
         DOCS / "run.schema.json": json.dumps(run_schema(), indent=2) + "\n",
