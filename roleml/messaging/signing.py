@@ -24,11 +24,13 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.shared.private_files import advice_to_make_private, is_private
+from roleml.shared.shell import join_words
 
 logger = logging.getLogger("roleml.messaging")
 
 KEY_VARIABLE = "ROLEML_PICKLE_KEY"
 MIN_KEY_BYTES = 16
+_KEY_COMMAND = join_words(["python", "-c", "import secrets; print(secrets.token_hex(32))"])
 
 #: Maximum age of a message. A task may wait for an actor that is switched off.
 WINDOW_S, TASK_WINDOW_S = 3600.0, 7 * 24 * 3600.0
@@ -66,7 +68,7 @@ def load_key(file: str | os.PathLike[str] | None) -> bytes | None:
     if len(key) < MIN_KEY_BYTES:
         raise ValueError(
             f"{origin} has {len(key)} bytes, but a key needs at least {MIN_KEY_BYTES}; create one with "
-            "python -c 'import secrets; print(secrets.token_hex(32))'"
+            f"{_KEY_COMMAND}"
         )
     return key
 
@@ -92,8 +94,8 @@ class Seals:
         if key is None:
             raise ValueError(
                 "allow_pickle: true lets peers run code here, so on a broker outside of this process each "
-                "message with a pickle must be signed with a key that they share. Make one with python -c "
-                "'import secrets; print(secrets.token_hex(32))', and name its file as pickle_key_file in the "
+                "message with a pickle must be signed with a key that they share. Make one with "
+                f"{_KEY_COMMAND}, and name its file as pickle_key_file in the "
                 f"configuration of every actor, or set {KEY_VARIABLE} to it; without allow_pickle, data "
                 "travels as before"
             )

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from roleml.core.context import check_name
+from roleml.shared.extras import install_command
 from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import create_secret
 from roleml.shared.text_files import read_text
@@ -23,7 +24,7 @@ _PURPOSE = b"roleml submission\n"
 
 def require_cryptography(subject: str = "signed runs") -> None:
     if find_spec("cryptography") is None:
-        raise CommandError(f"{subject} need the package cryptography: pip install 'roleml[secure]'")
+        raise CommandError(f"{subject} need the package cryptography: {install_command('secure')}")
 
 
 def public_key(folder: Path, user: str) -> str:

@@ -12,6 +12,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from roleml.library.secure.messages import KEY_BYTES, ForgeryError
+from roleml.shared.files_in_use import delete_file
 from roleml.shared.private_files import create_private_folder
 from roleml.shared.replacing import replace_secret, replace_text
 from roleml.shared.text_files import read_text
@@ -78,7 +79,7 @@ def write_keys(
     new = [actor for actor in actors if actor not in trusted or actor in rotate]
     for actor in (*remove, *new):
         trusted.pop(actor, None)
-        (folder / f"{actor}.key").unlink(missing_ok=True)
+        delete_file(folder / f"{actor}.key")
     for actor in new:
         private = Ed25519PrivateKey.generate().private_bytes_raw()
         replace_secret(folder / f"{actor}.key", f"{private.hex()}\n".encode())

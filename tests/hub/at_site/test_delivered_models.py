@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from roleml.cli.main import main
+from roleml.hub.at_site import delivered_models
 from roleml.hub.at_site.delivered_models import KEPT_MODELS, DeliveredModels, check_offer, delivered_folder
 from roleml.hub.common.delivery import Offer, OfferedFile
 from roleml.runs.newest_model import NEWEST, newest_model_in
@@ -69,15 +70,13 @@ def test_pruning_leaves_other_names_users_and_personal_models(tmp_path):
     assert personal.read_text() == "own"
 
 
-@pytest.mark.parametrize(
-    "step", ["pathlib.Path.rename", "roleml.hub.at_site.delivered_models.set_newest_model"]
-)
+@pytest.mark.parametrize("step", ["rename", "set_newest_model"])
 def test_a_power_cut_leaves_the_earlier_model(tmp_path, monkeypatch, step):
     def cut(*_):
         raise KeyboardInterrupt
 
     store(tmp_path, offer_of(1))
-    monkeypatch.setattr(step, cut)
+    monkeypatch.setattr(delivered_models, step, cut)
     with pytest.raises(KeyboardInterrupt):
         store(tmp_path, offer_of(2))
     assert newest(tmp_path) == 1
@@ -136,3 +135,15 @@ def test_a_wrong_path_is_answered_with_the_delivered_models(tmp_path: Path, caps
     store(tmp_path, offer_of(1))
     assert main(["predict", str(tmp_path / path), "new.csv"]) == 2
     assert str(delivered_folder(tmp_path, "alice", "wear")) in capsys.readouterr().err
+
+
+def test_a_user_gets_no_folder_that_the_file_system_shares_with_another(tmp_path, monkeypatch):
+    store(tmp_path, offer_of(1))
+    monkeypatch.setattr(
+        delivered_models,
+        "delivered_folder",
+        lambda site, owner, name: delivered_folder(site, owner.lower(), name),
+    )
+    with pytest.raises(OSError, match="models of another user"):
+        store(tmp_path, offer_of(2, owner="Alice"))
+    assert kept(tmp_path) == [1]

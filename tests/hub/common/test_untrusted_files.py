@@ -43,7 +43,9 @@ def folder(tmp_path, secret):
 @pytest.mark.parametrize(
     "name", ["inner/link", "way/secret", "pipe", "pipe/x", "inner", "../../owner/secret"]
 )
-def test_only_a_regular_file_within_the_folder_opens(folder, name):
+@pytest.mark.parametrize("has_posix", [True, False])
+def test_only_a_regular_file_within_the_folder_opens(folder, name, has_posix, monkeypatch):
+    monkeypatch.setattr("roleml.hub.common.untrusted_files.has_posix", lambda: has_posix)
     with open_regular_file(folder, "inner/file") as file:
         assert file.read() == b"own"
     with pytest.raises(OSError, match=r"link|regular|directory|of the run"):

@@ -15,7 +15,7 @@ from roleml.hub.at_user.packing import read_submission
 from roleml.hub.common.login import login
 from roleml.hub.common.messages import Assignment
 from roleml.hub.common.signatures import public_key
-from roleml.hub.common.submission import Study, Submission
+from roleml.hub.common.submission import SCRIPT_FILE, Study, Submission
 from roleml.hub.site_rules.policy import refusal_reason, with_local_paths
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.shared import file_names
@@ -370,3 +370,14 @@ def test_an_unsigned_run_names_no_other_file_of_a_windows_site(monkeypatch, elem
     verdict = judged(submission)
     assert reason in verdict
     assert bool(verdict) == bool(reason)
+
+
+def test_a_windows_site_refuses_a_script_even_if_it_is_trusted(monkeypatch, tmp_path) -> None:
+    trainer = {"class": "script", "impl": {"model": {"constructor_args": {"script": "$script"}}}}
+    config = {"profiles": [{"name": "client1"}], "roles": {"client1": {"trainer": trainer}}}
+    trusts = {"alice": public_key(tmp_path, "alice")}
+    run = Study("study", config, ["client1"], files={SCRIPT_FILE: b""})
+    submission = Submission.of(run, tmp_path / "alice.key")
+    assert judged(submission, trusts=trusts) == ""
+    monkeypatch.setattr("roleml.hub.site_rules.policy.has_posix", lambda: False)
+    assert "needs WSL" in judged(submission, trusts=trusts)
