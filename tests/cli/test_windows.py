@@ -63,6 +63,14 @@ def test_a_site_refuses_what_it_cannot_honour_before_it_writes_anything(
     assert [path.name for path in Path().iterdir()] == ["a.yaml"]
 
 
+def test_the_doctor_does_not_pass_a_file_that_the_site_would_refuse(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    Path("a.yaml").write_text("{name: north, broker: 'embedded://', script: a.yaml}")
+    assert main(["doctor", "a.yaml"]) == 2
+    assert "a site with the key 'script' needs Linux or macOS" in capsys.readouterr().err
+
+
 def test_simulating_submitting_and_sites_import_nothing_that_windows_lacks() -> None:
     program = """
 import signal, subprocess, sys

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from roleml.core.role.exceptions import ChannelNotFoundError
-from roleml.hub.at_site.program import machine_login
+from roleml.hub.at_site.program import machine_login, require_supported
 from roleml.hub.at_user.client import connect
 from roleml.hub.common.messages import HUB
 from roleml.hub.execution.sandbox.readiness import sandbox_obstacle
@@ -29,7 +29,7 @@ def examine_invitation(file: Path) -> Iterator[Finding]:
     Raises:
         CommandError, ConfigError: the file cannot be read, or a value in it is wrong.
     """
-    settings = _read_settings(file)
+    settings = require_supported(_read_settings(file))
     name, url = machine_login(settings, None, settings.name if isinstance(settings, DeviceSettings) else HUB)
     broker = BrokerURL.parse(url, name)
     yield Finding("ok", "file", f"{file} is valid, and has the login of {name}")

@@ -69,7 +69,7 @@ class ReloadingSettings(Generic[S]):
 
     def __init__(self, cls: type[S], file: Path | None, given: dict[str, Any]) -> None:
         self._file = file
-        self._read: Callable[[], S] = lambda: _supported(read_settings(cls, file, **given))
+        self._read: Callable[[], S] = lambda: require_supported(read_settings(cls, file, **given))
         self._changed = file.stat().st_mtime_ns if file and file.exists() else 0
         self._settings = self._read()
         self._lock = threading.Lock()
@@ -123,7 +123,7 @@ class ReloadingSettings(Generic[S]):
                 raise CommandError(_EMPTY if stat else "it does not exist")
 
 
-def _supported(settings: S) -> S:
+def require_supported(settings: S) -> S:
     """Return the settings. Raises CommandError for a key that Windows cannot honour."""
     if settings.sandbox is not None:
         require_posix("the rule 'sandbox'", systems="Linux")
