@@ -127,7 +127,7 @@ class Failure:
     def of_parts(parts: Any) -> Failure:
         """Create the failure from its encoded values. Raises ``ValueError`` if they are something else."""
         if not isinstance(parts, tuple) or len(parts) != 4 or not all(isinstance(p, str) for p in parts):
-            raise ValueError("not a failure")
+            raise ValueError("not a failure, which is a tuple of four strings")
         kind, text, error_type, traceback = parts
         return Failure(FailureKind(kind), text, error_type, traceback)
 

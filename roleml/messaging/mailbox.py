@@ -24,6 +24,7 @@ from roleml.messaging.disabled import ForkedTransport
 from roleml.messaging.envelope import Address, Answer, Envelope, Failure, FailureKind, Kind, with_remark
 from roleml.messaging.exceptions import (
     CodecError,
+    DecodeError,
     InvocationCancelledError,
     InvocationFailedError,
     MessagingError,
@@ -668,6 +669,20 @@ class Mailbox:
 
 
 _NO_TRACE = contextlib.nullcontext("")
+
+
+def roles_in_service(query: Pending) -> Collection[str]:
+    """Return the names in the answer to `IN_SERVICE`. A failure or a malformed answer has none."""
+    if query.error is not None:
+        return ()
+    try:
+        names = query.value()
+        if not isinstance(names, list | tuple) or not {str}.issuperset(map(type, names)):
+            raise DecodeError("it is not a list of strings")
+    except DecodeError as e:
+        logger.error("cannot read the answer of %s to %r: %s", query.target[0], IN_SERVICE, e)
+        return ()
+    return names
 
 
 def _remote_error(decode: Callable[[], Any]) -> MessagingError:

@@ -36,6 +36,7 @@ from roleml.shared.clock import shared_clock
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import Job, OrderedExecutor, Started
 from roleml.shared.forks import renew_locks
+from roleml.shared.printable import printable
 
 __all__ = ["Accept", "Describe", "Job", "NotTakenError", "Pace", "Request", "Server"]
 
@@ -336,7 +337,13 @@ class Server:
         body = held.pop()
         if isinstance(body, Exception):
             raise body
-        content = self._codec.opener(envelope, body)()
+        try:
+            content = self._codec.opener(envelope, body)()
+        except DecodeError as e:
+            logger.warning(
+                "cannot read a request of %s for %s: %s", source[0], envelope.where, printable(str(e))
+            )
+            raise
         del body  # this is the last reference, so only the decoded content is in memory
         request = Request(
             kind, source, target, channel, content, envelope.trace, request_id, envelope.key, cancellation

@@ -14,7 +14,7 @@ from roleml.messaging.rabbitmq.admin.diagnostics import Finding
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 from roleml.messaging.rabbitmq.chunks import LARGEST_BYTES
 from roleml.messaging.rabbitmq.topology import TASKS_EXPIRES_S
-from roleml.monitoring.problems import tasks_without_role, version_of, version_skew
+from roleml.monitoring.problems import has_other_version, tasks_without_role, version_of, version_skew
 from roleml.monitoring.routing import routing_findings
 from roleml.monitoring.survey import Survey
 from roleml.shared.units import ago
@@ -219,7 +219,11 @@ def _versions(api: ManagementAPI, vhost: str, survey: Survey) -> Iterator[Findin
     if not told and (connected := connected_actors(api, vhost)):
         text = f"those of {len(connected)} actors are unknown, as the broker does not list their connections"
         yield Finding("ok", "versions", text)
-    elif all(version_of(each) == version_of() for each in told):
-        reporting = {(report["host"], report["pid"]) for report in survey.reports.values()}
+    elif not any(map(has_other_version, told)):
+        own = [report for report in survey.reports.values() if "implementation" not in report]
+        reporting = {(report["host"], report["pid"]) for report in own}
         number = len(reporting or processes)
-        yield Finding("ok", "versions", f"{number} processes are connected, all of RoleML {version_of()}")
+        text = f"{number} processes are connected, all of RoleML {version_of()}"
+        if others := len(survey.reports) - len(own):
+            text += f", besides {others} of other implementations"
+        yield Finding("ok", "versions", text)

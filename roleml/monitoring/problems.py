@@ -153,6 +153,13 @@ def version_of(told: Mapping[str, Any] | None = None) -> str:
     return f"{version}, build {build}" if build else f"{version}, an earlier build"
 
 
+def has_other_version(told: Mapping[str, Any]) -> bool:
+    """Return True if an actor's version or build differs. Another implementation need only be compatible."""
+    if "implementation" in told:
+        return not _is_compatible(told.get("version"))
+    return version_of(told) != version_of()
+
+
 def _is_compatible(version: object) -> bool:
     """Return True for a version with our major number, and for the development commits that led to 1.0.0."""
     major = roleml.__version__.partition(".")[0]
@@ -163,8 +170,8 @@ def version_skew(actors: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     """Yield a warning if actors run another version or build than ours, or an error if incompatible."""
     others, own = defaultdict[str, list[str]](list), version_of()
     for name in sorted(actors):
-        if (version := version_of(actors[name])) != own:
-            others[version].append(name)
+        if has_other_version(actors[name]):
+            others[version_of(actors[name])].append(name)
     if others:
         listed = "; ".join(
             f"{version}: {some_of(names, MOST_NAMES)}" for version, names in sorted(others.items())

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from roleml.core.actor.reports import Report
-from roleml.messaging.exceptions import MessagingError, MsgConnectionError
+from roleml.messaging.exceptions import InvocationRefusedError, MessagingError, MsgConnectionError
 from roleml.messaging.rabbitmq.admin.cleanup import connected_layouts
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
 
@@ -196,6 +196,8 @@ class Surveyor:
             sight = sights[name]
             if isinstance(answer, MsgConnectionError):
                 sight.presence = "offline"
+            elif isinstance(answer, InvocationRefusedError):  # another implementation may omit reports
+                sight.presence = "online"
             elif isinstance(answer, MessagingError):
                 sight.presence, sight.unreadable = "online", str(answer)
             elif answer is None:

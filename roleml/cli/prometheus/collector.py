@@ -21,10 +21,10 @@ from roleml.core.actor.handler_stats import BUCKETS_S
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.monitoring.problems import (
     certificates,
+    has_other_version,
     run_errors,
     running_handlers,
     tasks_without_role,
-    version_of,
 )
 from roleml.monitoring.survey import Survey, Surveyor
 
@@ -260,7 +260,7 @@ def _of_problems(survey: Survey) -> Iterator[Metric]:
         if sight.unreadable is not None:
             differs.add_metric([name], 1)
         elif sight.report is not None:
-            differs.add_metric([name], version_of(sight.report) != version_of())
+            differs.add_metric([name], has_other_version(sight.report))
             if "clock_ahead_s" in sight.report:
                 clock.add_metric([name], sight.report["clock_ahead_s"])
     left = GaugeMetricFamily(

@@ -97,6 +97,10 @@ class Events:
 
         One that waits on disk is read by each handler, since a slow one would keep it in memory.
         """
+        if not envelope.sequence:
+            text = "dropped an event of %s/%s.%s: header 'sequence' is missing or 0, but events count from 1"
+            logger.error(text, *envelope.source, envelope.channel)
+            return
         result: list[Message | None] = []
 
         def read() -> Message | None:

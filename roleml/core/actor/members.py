@@ -28,7 +28,7 @@ from roleml.core.role.channels import MARK, MemberChange, MemberHandlerPropertie
 from roleml.core.role.types import Message
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import MsgConnectionError
-from roleml.messaging.mailbox import IN_SERVICE, Mailbox
+from roleml.messaging.mailbox import IN_SERVICE, Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.transport import Presence
 from roleml.shared.deadline import Deadline
@@ -427,7 +427,7 @@ class Members:
     ) -> None:
         if pending.forsaken:  # this actor has left, and `remove_role` forgets the members
             return
-        names = pending.value() if pending.error is None else ()
+        names = roles_in_service(pending)
         with self._lock:
             for member in members:
                 self._learn(member, number, subscribed, in_service=member.instance_name in names)

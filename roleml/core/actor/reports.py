@@ -298,6 +298,7 @@ _FIELDS = {
 #: The fields that actors of earlier versions do not send.
 _OPTIONAL = {
     "build": _text,
+    "implementation": _text,  # of an actor that is not RoleML; its version is that of the protocol
     "has_account": _number,
     "time": _number,
     "clock_ahead_s": _number,

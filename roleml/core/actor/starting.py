@@ -21,7 +21,7 @@ from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.helpers import check_cancelled
 from roleml.messaging.cancellation import current_cancellation
 from roleml.messaging.envelope import Kind
-from roleml.messaging.mailbox import IN_SERVICE, Mailbox
+from roleml.messaging.mailbox import IN_SERVICE, Mailbox, roles_in_service
 from roleml.messaging.requests import Pending
 from roleml.messaging.server import Request
 from roleml.messaging.transport import Presence
@@ -246,7 +246,7 @@ class Starting:
 
     def _take_answer(self, pending: Pending) -> None:
         if pending.error is None:  # otherwise, the actor announces itself when it is there
-            self._found(pending.target[0], pending.value())
+            self._found(pending.target[0], roles_in_service(pending))
 
     def _found(self, actor: str, roles: Collection[str]) -> None:
         with self._changed:

@@ -269,7 +269,11 @@ class _Incoming:
                 name = parts[1]
                 if type(name) is str and name == usual.name:
                     return usual.kind._make(parts[2:])
-            return parts[0].value(parts[1:], self)
+            try:
+                return parts[0].value(parts[1:], self)
+            except (TypeError, ValueError, IndexError) as error:
+                text = f"type tag {parts[0].tag} has wrong parts: {str(error)[:200]}"
+                raise DecodeError(f"the body is not a value: {text}") from error
         return parts
 
     def buffer(self, index: Any) -> memoryview:

@@ -20,6 +20,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
+from roleml.messaging.rabbitmq.headers import HeaderError, wrong_type
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
     Note,
@@ -272,7 +273,8 @@ class Chunks:
         """
         chunk = Chunk.of(headers)
         if chunk is None:
-            raise TransferError("a chunk has no transfer id or no index", [tag])
+            error = wrong_type(headers, transfer=str, index=int)
+            raise TransferError(f"a chunk has no transfer id or no index: {error}", [tag]) from error
         transfer_id, index = chunk.transfer, chunk.number
         key = (source, transfer_id)
         if key in self._failed:
@@ -286,11 +288,13 @@ class Chunks:
         if index < transfer.next_index or (transfer.kept and index > transfer.next_index):
             return transfer
         if index > transfer.next_index or chunk.crc != crc32(content):
-            what = (
-                "damaged" if index == transfer.next_index else f"out of order: expected {transfer.next_index}"
-            )
+            what = f"out of order: expected {transfer.next_index}"
+            cause = None
+            if index == transfer.next_index:
+                cause = HeaderError("crc", "is not the CRC-32 of its content, as an unsigned integer")
+                what = f"damaged: {cause}"
             self.fail(source, transfer_id, f"chunk {index} of a body from {source} is {what}")
-            raise TransferError(self._failed[key], transfer.tags)
+            raise TransferError(self._failed[key], transfer.tags) from cause
         try:
             if index == 0:
                 transfer.uses = self._uses_here(chunk.uses)
@@ -419,5 +423,6 @@ class Chunks:
 def _reference_in(headers: Mapping[str, Any]) -> Reference:
     reference = Reference.of(headers)
     if reference is None:
-        raise TransferError("a message has no id or no size of its body")
+        error = wrong_type(headers, transfer=str, size=int)
+        raise TransferError(f"a message has no id or no size of its body: {error}") from error
     return reference

@@ -113,9 +113,12 @@ class Handover:
         if envelope.kind in (Kind.SERVICE, Kind.TASK):
             self._outbound.fail(envelope, f"{envelope.where} was not called: {error}")
         elif envelope.kind is Kind.RESULT:
-            failure = Failure(FailureKind.FAILED, f"the reply cannot be read: {error}", "", "")
-            reply = envelope._replace(answer=Answer.FAILURE)
-            self._receiver.deliver(reply, Codec().encode(failure.parts()))
+            self.deliver_unreadable(envelope, error)
+
+    def deliver_unreadable(self, reply: Envelope, error: Exception) -> None:
+        """Deliver a failure in place of a reply that cannot be read."""
+        failure = Failure(FailureKind.FAILED, f"the reply cannot be read: {error}", "", "")
+        self._receiver.deliver(reply._replace(answer=Answer.FAILURE), Codec().encode(failure.parts()))
 
     def reject(self, user: str | None, error: BaseException) -> None:
         """Count a message that cannot be used, and log the first of its kind."""

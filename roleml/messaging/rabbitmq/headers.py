@@ -6,7 +6,7 @@ All header values are strings or integers; AMQP tables carry no Python floats.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from roleml.messaging.envelope import Address, Answer, Envelope, Kind
 from roleml.messaging.filters import Stamps
@@ -35,10 +35,31 @@ PLAIN = frozenset(
     {"kind", "id", "from", "to", "channel", "sequence", "answer", "seal", "trace", "key", "cost"}
     | {"boot", FOLLOWS}
 )
+_KINDS = {kind.value: kind for kind in Kind}
+_ANSWERS = {answer.value: answer for answer in Answer}
+
+T = TypeVar("T")
 
 
 class MalformedError(ValueError):
     """The headers are not those of an envelope."""
+
+
+class HeaderError(MalformedError):
+    """One header is missing or wrong."""
+
+    def __init__(self, header: str, problem: str) -> None:
+        super().__init__(f"header {header!r} {problem}")
+        self.header = header
+
+
+def wrong_type(headers: Mapping[str, Any], **types: type) -> HeaderError:
+    """Return the error for the first header that lacks its type, `str` or `int`. There must be one."""
+    name = next(name for name, kind in types.items() if not isinstance(headers.get(name), kind))
+    if name not in headers:
+        return HeaderError(name, "is missing")
+    expected = "text" if types[name] is str else "an integer"
+    return HeaderError(name, f"is {type(headers[name]).__name__}, not {expected}")
 
 
 def headers_of(envelope: Envelope) -> dict[str, Any]:
@@ -91,9 +112,9 @@ def envelope_of(
         raise MalformedError("there are no headers")
     try:
         if kind is None:
-            kind, source, target = Kind(headers["kind"]), _address(headers, "from"), _address(headers, "to")
+            kind = _choice(headers, "kind", _KINDS)
+            source, target = _address(headers, "from"), _address(headers, "to")
             _label(headers, "channel")
-        answer = headers.get("answer")
         return Envelope(
             kind,
             _label(headers, "id"),
@@ -101,23 +122,30 @@ def envelope_of(
             target,
             headers["channel"],
             _sequence(headers) if "sequence" in headers else 0,
-            None if answer is None else Answer(answer),
+            _choice(headers, "answer", _ANSWERS) if kind is Kind.RESULT or "answer" in headers else None,
             _text(headers, "seal") if "seal" in headers else "",
             _text(headers, "trace") if "trace" in headers else "",
             _text(headers, "key") if "key" in headers else "",
             note_from_text(headers["cost"]) if "cost" in headers else None,
             _label(headers, "boot") if "boot" in headers else "",
         )
-    except (KeyError, ValueError) as e:
-        raise MalformedError(f"header {e}") from e
+    except KeyError as e:
+        raise HeaderError(e.args[0], "is missing") from None
+
+
+def _choice(headers: Mapping[str, Any], name: str, choices: Mapping[str, T]) -> T:
+    value = headers[name]
+    if type(value) is str and value in choices:
+        return choices[value]
+    raise HeaderError(name, f"is not one of {', '.join(choices)}")
 
 
 def _text(headers: Mapping[str, Any], name: str) -> str:
     value = headers[name]
     if not isinstance(value, str):
-        raise MalformedError(f"{name!r} is {type(value).__name__}, not text")
+        raise wrong_type(headers, **{name: str})
     if _nbytes(value) > MAX_TEXT_BYTES:
-        raise MalformedError(f"{name!r} is longer than {MAX_TEXT_BYTES} bytes")
+        raise HeaderError(name, f"is longer than {MAX_TEXT_BYTES} bytes")
     return value
 
 
@@ -128,7 +156,7 @@ def _label(headers: Mapping[str, Any], name: str) -> str:
         return value  # nearly always
     value = _text(headers, name)
     if printable(value) != value:
-        raise MalformedError(f"{name!r} has control characters")
+        raise HeaderError(name, "has control characters")
     return value
 
 
@@ -139,14 +167,14 @@ def _nbytes(text: str) -> int:
 def _address(headers: Mapping[str, Any], name: str) -> tuple[str, str]:
     actor, separator, endpoint = _label(headers, name).partition("/")
     if not separator or "/" in endpoint:
-        raise ValueError(f"{name!r} is not actor/endpoint")
+        raise HeaderError(name, "is not actor/endpoint")
     if _nbytes(actor) + _nbytes(endpoint) > MAX_ADDRESS_BYTES:
-        raise ValueError(f"{name!r} is longer than {MAX_ADDRESS_BYTES} bytes")
+        raise HeaderError(name, f"is longer than {MAX_ADDRESS_BYTES} bytes")
     return actor, endpoint
 
 
 def _sequence(headers: Mapping[str, Any]) -> int:
     value = headers["sequence"]
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise ValueError("'sequence' is not a count")
+        raise HeaderError("sequence", "is not an integer of at least 0")
     return value

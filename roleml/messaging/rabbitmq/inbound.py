@@ -34,7 +34,7 @@ from roleml.messaging.rabbitmq.presence import MOST_QUESTIONS
 from roleml.messaging.rabbitmq.redeliveries import Acks, Ledger, Line
 from roleml.messaging.rabbitmq.tasks import ArrivingTasks
 from roleml.messaging.rabbitmq.trials import Trials
-from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Validator
+from roleml.messaging.rabbitmq.validation import Delivery, Incoming, Reason, Validator
 from roleml.messaging.transport import Receiver
 
 logger = logging.getLogger("roleml.messaging.rabbitmq")
@@ -122,6 +122,8 @@ class Inbound:
             self.handover.reject(properties.user_id, e)
             acks.hold(tag)
             acks.release([tag, *getattr(e, "tags", ())])
+            if headers.get("kind") == Kind.RESULT.value and getattr(e, "reason", None) is Reason.MALFORMED:
+                self._fail_call(headers, e)
         except Exception as e:  # pika would drop the connection, and the next one would get the message again
             logger.exception("%s while handling a message from %s", OWN_ERROR, headers.get("from"))
             if envelope is None:  # otherwise, it is held or acknowledged already
@@ -132,6 +134,15 @@ class Inbound:
         self.tasks.count(method.consumer_tag)
         if self.early_requests.waiting:
             self.early_requests.record_arrival(method.consumer_tag)
+
+    def _fail_call(self, result: Mapping[str, Any], error: Exception) -> None:
+        """End the call whose callee has sent a malformed result. The validator has checked the sender."""
+        call = self._outbound.inquiries.pending.get(str(result.get("id")))
+        request = None if call is None else call.envelope
+        if request is not None and request.target[0] == str(result.get("from")).partition("/")[0]:
+            reply = Envelope(Kind.RESULT, request.id, request.target, request.source, request.channel)
+            self._outbound.settle(reply)
+            self.handover.deliver_unreadable(reply, error)
 
     def _take_chunk(self, acks: Acks, method: Any, headers: Mapping[str, Any], body: bytes) -> None:
         chunks, source = self._chunks[method.consumer_tag], headers["from"].partition("/")[0]

@@ -28,7 +28,7 @@ from roleml.messaging.rabbitmq.chunks import FAST_CHUNK_BYTES, STALLED_S, WHOLE_
 from roleml.messaging.rabbitmq.connection import Connection
 from roleml.messaging.rabbitmq.errors import OWN_ERROR
 from roleml.messaging.rabbitmq.exchanges import DeletedExchanges
-from roleml.messaging.rabbitmq.headers import MalformedError
+from roleml.messaging.rabbitmq.headers import MalformedError, wrong_type
 from roleml.messaging.rabbitmq.large_bodies import (
     Arrived,
     Check,
@@ -267,7 +267,7 @@ class Process:
                 elif envelope is None:
                     source = headers["from"].partition("/")[0]
                     self.monitor.record_sign_of_life(source)
-                    if has_transfer(headers):
+                    if body or has_transfer(headers):  # a note has no body
                         self._take_chunk(source, delivery, body)
                     else:
                         self._take_note(source, note_in(headers))
@@ -317,7 +317,8 @@ class Process:
     def _take_presence(self, headers: Mapping[str, Any]) -> None:
         actor, state, boot = (headers.get(key) for key in ("actor", "state", "boot"))
         if not isinstance(actor, str) or not isinstance(boot, str):
-            raise MalformedError("an announcement has no actor or no boot id")
+            error = wrong_type(headers, actor=str, boot=str)
+            raise MalformedError(f"an announcement has no actor or no boot id: {error}") from error
         if state in ("ready", "back"):
             self.bindings.retry(actor, is_back=state == "back")
         self.monitor.heard(actor, str(state), boot, has_unsent=UNSENT in headers)

@@ -20,7 +20,7 @@ from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.observers import owner_of
 from roleml.messaging.progress import ACCOUNTED_S
 from roleml.messaging.rabbitmq import large_bodies, topology
-from roleml.messaging.rabbitmq.headers import PLAIN, MalformedError, envelope_of
+from roleml.messaging.rabbitmq.headers import PLAIN, MalformedError, envelope_of, wrong_type
 from roleml.shared.accounting.notes import DOWNLOADING, UPLOADING, Step
 from roleml.shared.printable import printable
 
@@ -30,7 +30,7 @@ MAX_HEADER_BYTES = 8 << 10
 MAX_HEADERS = 64
 #: The maximum number of characters from a message in a line of the log.
 MAX_DETAIL = 300
-#: Limit for the pairs of reason and user that are reported. Further ones are only counted.
+#: Limit for the combinations of reason, user and header that are reported. Further ones are only counted.
 REPORTED = 1000
 #: Limit for the remembered kinds of accepted messages.
 ROUTES = 1000
@@ -129,7 +129,7 @@ class Validator:
     def __init__(self, actor: str, *, identity: str | None) -> None:
         self._actor = actor
         self._identity = identity
-        self._reported: set[tuple[Reason, str]] = set()
+        self._reported: set[tuple[Reason, str, str]] = set()
         self.rejected: Counter[Reason] = Counter()
         # Most messages differ from an earlier one only in their ids.
         self._route = lru_cache(ROUTES)(self._check_route)
@@ -161,7 +161,14 @@ class Validator:
         self, exchange: str, key: str, user: str | None, kind: Any, source: Any, target: Any, channel: Any
     ) -> tuple[Kind, Address, Address]:
         """Validate the properties that all messages of one kind, sender and channel share."""
-        headers = {"kind": kind, "id": "", "from": source, "to": target, "channel": channel}
+        headers = {
+            "kind": kind,
+            "id": "",
+            "from": source,
+            "to": target,
+            "channel": channel,
+            "answer": "value",
+        }
         envelope = self._check(Delivery(exchange, key, user, headers, 0))
         if envelope is None:
             raise KeyError(kind)
@@ -170,7 +177,9 @@ class Validator:
     def _check(self, delivery: Delivery) -> Envelope | None:
         headers = delivery.headers
         kind = headers.get("kind")
-        sender = _sender(headers, "actor" if kind == "presence" else "from")
+        if type(kind) is not str:  # it decides which header names the sender
+            kind = _text(headers, "kind")
+        sender = _text(headers, "actor" if kind == "presence" else "from").partition("/")[0]
         self._check_user(delivery, sender)
         envelope = None
         if kind == "presence":
@@ -187,12 +196,12 @@ class Validator:
         return envelope
 
     def reject(self, error: BaseException, user: str | None) -> bool:
-        """Count a rejection. Return true for the first one with this reason and user, which is logged."""
+        """Count a rejection. Return true for the first with this reason, user and header, to log it."""
         reason = getattr(error, "reason", None)
         if not isinstance(reason, Reason):
             reason = Reason.MALFORMED if isinstance(error, MalformedError) else Reason.DAMAGED
         self.rejected[reason] += 1
-        key = (reason, user or "")
+        key = (reason, user or "", getattr(error.__cause__ or error, "header", ""))
         if key in self._reported or len(self._reported) >= REPORTED:
             return False
         self._reported.add(key)
@@ -229,11 +238,11 @@ class Validator:
 
     def _check_presence(self, delivery: Delivery, actor: str) -> None:
         """Accept presence from the actor itself, or once from the queue for its last will."""
-        headers, state = delivery.headers, delivery.headers.get("state")
+        headers, state = delivery.headers, _text(delivery.headers, "state")
         if delivery.exchange != topology.PRESENCE:
             raise RejectedError(Reason.EXCHANGE, f"presence of {actor} from {delivery.exchange!r}")
         queue = str(headers.get("x-first-death-queue", ""))
-        if delivery.key not in (topology.presence_key(actor, str(state)), topology.wills_key(queue)):
+        if delivery.key not in (topology.presence_key(actor, state), topology.wills_key(queue)):
             text = f"presence {state!r} of {actor} came by {delivery.key!r}"
             raise RejectedError(Reason.MISDIRECTED, text)
         if _DEATH.isdisjoint(headers):
@@ -252,11 +261,12 @@ def _envelope(headers: Mapping[str, Any], *route: Any) -> Envelope:
         raise RejectedError(Reason.MALFORMED, str(e)) from e
 
 
-def _sender(headers: Mapping[str, Any], name: str) -> str:
+def _text(headers: Mapping[str, Any], name: str) -> str:
     value = headers.get(name)
     if not isinstance(value, str):
-        raise RejectedError(Reason.MALFORMED, f"header {name!r} is {type(value).__name__}, not text")
-    return value.partition("/")[0]
+        error = wrong_type(headers, **{name: str})
+        raise RejectedError(Reason.MALFORMED, str(error)) from error
+    return value
 
 
 def _check_not_dead(headers: Mapping[str, Any]) -> None:
