@@ -8,6 +8,7 @@ from typing import Any
 
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported
 from roleml.messaging.exceptions import DecodeError
+from roleml.shared.extras import install_command
 
 try:
     from cloudpickle import dumps as _dumps  # also takes lambdas, and the classes of a script
@@ -16,7 +17,7 @@ try:
 except ImportError:
     from pickle import dumps as _dumps
 
-    _HINT = "; pip install 'roleml[pickle]' adds cloudpickle, which also takes lambdas and local classes"
+    _HINT = f"; {install_command('pickle')} adds cloudpickle, which also takes lambdas and local classes"
 
 
 def _parts(value: Any, out: Encoding) -> Iterable[Any]:
@@ -37,7 +38,8 @@ def _value(parts: list[Any], source: Decoding) -> Any:
     try:
         return pickle.loads(data, buffers=buffers)
     except ImportError as error:
-        hint = ": pip install 'roleml[pickle]'" if error.name and error.name.startswith("cloudpickle") else ""
+        lacks_cloudpickle = (error.name or "").startswith("cloudpickle")
+        hint = f": {install_command('pickle')}" if lacks_cloudpickle else ""
         raise DecodeError(
             f"a pickled object needs a module that is not installed here: {error}{hint}"
         ) from error

@@ -14,6 +14,7 @@ from roleml.messaging.codec.classes import CLASS_ROWS, row_of_class
 from roleml.messaging.codec.registry import Decoding, Encoding, Row, Unsupported, hashable, paired
 from roleml.messaging.exceptions import DecodeError
 from roleml.shared.collections.frozen import OrderedFrozenSet
+from roleml.shared.extras import install_command
 
 
 def _state_dict_parts(value: OrderedDict[Any, Any], out: Encoding) -> Iterable[Any]:
@@ -148,7 +149,7 @@ def load_row(tag: int) -> Row:
                 rows = importlib.import_module(package.rows).ROWS
             except ImportError as error:
                 raise DecodeError(
-                    f"a {package.name} value was received, but {error}: pip install 'roleml[{package.name}]'"
+                    f"a {package.name} value was received, but {error}: {install_command(package.name)}"
                 ) from error
             ROW_OF_TAG.update({row.tag: row for row in rows})
     try:
