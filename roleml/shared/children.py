@@ -37,7 +37,8 @@ logger = logging.getLogger("roleml.processes")
 POLL_S = 0.05
 CHUNK_BYTES = 64 * 1024
 #: The most reads from the pipes of a process that has ended, because its own children may continue to write.
-LAST_READS = 64
+#: On Windows, they have ended too, and each read may have only one line.
+LAST_READS = sys.maxsize if sys.platform == "win32" else 64
 #: The longest wait for each of these reads. On Windows, a thread may still be passing the output on.
 LAST_READ_S = 1.0 if sys.platform == "win32" else 0.0
 

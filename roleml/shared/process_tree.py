@@ -7,7 +7,7 @@ import signal
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -50,12 +50,15 @@ def is_running(pid: int, word: str) -> bool:
         return False
 
 
-def descendants(pids: Collection[int]) -> set[int]:
+def descendants(pids: Collection[int], *, quickly: bool = False) -> set[int]:
     """Return the ids of the children of these processes, of their children, and so on.
 
-    Call it while the processes run: an orphan gets another parent.
+    Call it while the processes run: an orphan gets another parent. With `quickly`, it does not look at every
+    process of the machine, but may miss a child while others end.
     """
     found: set[int] = set()
+    if not pids:
+        return found
     if not IS_LINUX:
         import psutil
 
@@ -63,7 +66,8 @@ def descendants(pids: Collection[int]) -> set[int]:
             with suppress(psutil.Error):  # it has ended
                 found.update(each.pid for each in psutil.Process(pid).children(recursive=True))
         return found
-    children_of = _children_finder()
+    has_lists = os.path.exists("/proc/thread-self/children")  # some kernels keep none
+    children_of = _listed_children if quickly and has_lists else _children_by_parent().__getitem__
     while pids:
         pids = {child for pid in pids for child in children_of(pid)} - found
         found.update(pids)
@@ -108,19 +112,18 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
-def _children_finder() -> Callable[[int], Iterable[int]]:
-    """Return a function that lists the children of a process on Linux."""
-    if os.path.exists("/proc/thread-self/children"):
-        return _listed_children
-    children: defaultdict[int, list[int]] = defaultdict(list)  # some kernels keep no such lists
+def _children_by_parent() -> defaultdict[int, list[int]]:
+    children: defaultdict[int, list[int]] = defaultdict(list)
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         if fields := status_fields(pid):
             children[int(fields[1])].append(pid)
-    return children.__getitem__
+    return children
 
 
-def _listed_children(pid: int) -> Iterator[int]:
+def _listed_children(pid: int) -> list[int]:
+    children: list[int] = []
     with suppress(OSError):  # the process has just ended
         for thread in os.listdir(f"/proc/{pid}/task"):
             with suppress(OSError):  # the thread has just ended
-                yield from map(int, Path(f"/proc/{pid}/task/{thread}/children").read_bytes().split())
+                children += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_bytes().split())
+    return children

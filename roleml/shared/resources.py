@@ -92,7 +92,7 @@ def usage_with_descendants() -> Usage:
     The memory is at least the peak of this process, so that a short peak between two calls counts.
     """
     peak_bytes = _peak_bytes()
-    others = [_usage_of(pid) for pid in descendants([os.getpid()])]
+    others = [_usage_of(pid) for pid in descendants([os.getpid()], quickly=True)]
     if not others:
         return Usage(time.process_time(), peak_bytes)
     total_bytes = _usage_of(os.getpid()).nbytes + sum(each.nbytes for each in others)

@@ -5,6 +5,7 @@ Only Windows can import this module.
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import subprocess
@@ -60,10 +61,10 @@ class Group:
         try:
             self._job.add(process.pid)
             psutil.Process(process.pid).resume()
-        except BaseException:
+        except (OSError, psutil.Error) as error:
             process.kill()
             process.wait()
-            raise
+            raise OSError(errno.EPERM, f"Windows does not let it run under supervision ({error})") from error
         return process
 
     def target(self, function: Callable[..., object]) -> Callable[..., object]:

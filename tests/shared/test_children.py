@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -45,6 +46,20 @@ def test_all_output_arrives_before_the_end(children: Children) -> None:
         )
         children.wait_for(lambda: not children.running)
     assert ends == [(7, 300_000, b"no"), (7, 600_000, b"nono")]
+
+
+def test_no_line_is_lost_if_a_process_ends_long_before_its_output_is_read(children: Children) -> None:
+    program = "import os, time\nfor _ in range(200): os.write(1, b'x'); time.sleep(0.001)"
+    out = bytearray()
+
+    def read_after_end(data: bytes) -> None:
+        while children.running[0].poll() is None:
+            time.sleep(0.01)
+        out.extend(data)
+
+    children.run("a", python(program), output=(read_after_end, print))
+    children.wait_for(lambda: not children.running)
+    assert out == b"x" * 200
 
 
 @pytest.mark.posix

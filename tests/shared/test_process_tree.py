@@ -51,7 +51,8 @@ def test_a_kernel_without_lists_of_children_has_the_same_descendants(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("os.path.exists", lambda _: False)
-        found = descendants([family[0]])
+        found = descendants([family[0]], quickly=True)
+    assert found == descendants([family[0]], quickly=True)
     assert found == {each.pid for each in psutil.Process(family[0]).children(recursive=True)}
     assert family[1] in found
 
