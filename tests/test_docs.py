@@ -357,6 +357,9 @@ def test_the_index_has_a_sentence_for_each_page() -> None:
     assert sorted(["index.md", *rows]) == sorted(page.relative_to(DOCS).as_posix() for page in MANUAL)
 
 
+EXAMPLE_PAGES = [page for page in ROOT.glob("examples/**/*.md") if "node_modules" not in page.parts]
+
+
 def anchors_of(page: Path) -> set[str]:
     prose = re.sub(r"(?s)```.*?```", "", page.read_text(encoding="utf-8"))
     headings = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
@@ -365,7 +368,7 @@ def anchors_of(page: Path) -> set[str]:
 
 @pytest.mark.check
 def test_links_between_pages_are_valid() -> None:
-    beside_programs = [*ROOT.glob("examples/**/*.md"), *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
+    beside_programs = [*EXAMPLE_PAGES, *ROOT.glob("b*/*.md"), *ROOT.glob("tests/*/*.md")]
     beside_programs += ROOT.glob("roleml/**/*.md")
     for page in [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *beside_programs]:
         for name, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
@@ -377,7 +380,7 @@ def test_links_between_pages_are_valid() -> None:
 def test_only_the_page_on_upgrading_names_releases_by_their_commits() -> None:
     commits = [release[:7] for release in RELEASES]
     pages = [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *ROOT.glob("b*/*.md")]
-    pages += [*ROOT.glob("examples/**/*.md"), *ROOT.glob("roleml/**/*.md")]
+    pages += [*EXAMPLE_PAGES, *ROOT.glob("roleml/**/*.md")]
     naming = {page.name for page in pages if re.search("|".join(commits), page.read_text(encoding="utf-8"))}
     assert naming == {"upgrading.md"}
 
@@ -390,6 +393,7 @@ def test_the_pages_that_messages_and_comments_name_exist() -> None:
         for kind in ("py", "md", "yaml", "tmpl")
         for each in ("roleml", "examples")
         for file in (ROOT / each).rglob(f"*.{kind}")
+        if "node_modules" not in file.parts
     ]
     for file in files:
         text = file.read_text(encoding="utf-8")

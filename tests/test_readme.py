@@ -114,7 +114,9 @@ class Terminal:
 
 def copy_repository(folder: Path) -> Path:
     """Copy the repository without its results and caches into a new folder, and return that folder."""
-    leave = shutil.ignore_patterns(".*", "__pycache__", "runs", "results", "_build", "*.egg-info")
+    leave = shutil.ignore_patterns(
+        ".*", "__pycache__", "runs", "results", "_build", "*.egg-info", "node_modules"
+    )
     shutil.copytree(ROOT, folder, ignore=leave)
     shutil.copytree(ROOT / "roleml/runs", folder / "roleml/runs", ignore=leave)  # a package, not results
     return folder

@@ -24,6 +24,7 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from tests.actors import Actors, wait_until
 from tests.broker.node import Node
 from tests.broker.ports import ports_of_this_process
+from tests.examples.javascript import NodeProgram
 from tests.proxy import TunnelProxy, serving
 
 pytestmark = pytest.mark.one_try("privacy")
@@ -166,6 +167,24 @@ def test_a_password_over_tls_is_enough_if_no_certificate_is_required(
         url = encrypted.url("{actor}", login=f"secret-of-app.{name}")
         actors.start(name, roles, relationships=ECHO, broker=url)
     assert asking.call("echo", "who") == "alice/asking"
+
+
+def test_the_javascript_actor_logs_in_by_certificate_or_password_and_verifies_the_broker(
+    secured: Secured, encrypted: Secured, actors: Actors, tmp_path: Path
+) -> None:
+    passwords = tmp_path / "passwords"
+    passwords.write_text("app.alice:secret-of-app.alice\napp.bob:secret-of-app.bob\n", encoding="utf-8")
+    for url in (secured.url(cert="app.{actor}"), f"{encrypted.url('{actor}')}&password_file={passwords}"):
+        asking = Role()
+        actors.start("alice", {"asking": asking}, relationships={"worker": ["bob/worker"]}, broker=url)
+        with NodeProgram.start_worker("bob", url) as bob:
+            bob.line_with("ready")
+            assert asking.call("worker", "echo")["caller"] == "alice/asking"
+            bob.terminate()
+            assert bob.end() == 0
+    with NodeProgram.start_worker("bob", secured.url(cert="app.bob", ca="foreign/ca.pem")) as bob:
+        assert bob.end() == 1
+    assert "certificate" in bob.text
 
 
 def test_actors_work_through_a_proxy_that_reads_nothing_and_cuts_its_tunnels(
