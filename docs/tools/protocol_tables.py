@@ -95,4 +95,4 @@ def _queue_row(
 ) -> str:
     common = topology.arguments("", "")
     own = [f"`{name}: {value}`" for name, value in arguments.items() if name not in common]
-    return f"| `{queue}`<br>`{key}` | {content} | {', '.join([flag, *own])} |\n"
+    return f"| `{queue}`<br>key: `{key}` | {content} | {', '.join([flag, *own])} |\n"
