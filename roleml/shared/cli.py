@@ -227,10 +227,14 @@ class RuntimeCLI(Runnable):
         except (OSError, ValueError, io.UnsupportedOperation):
             yield from self._prompted(sys.stdin)
             return
-        if sys.platform == "win32":  # select() takes only sockets there, so stop() needs another line
-            yield from self._prompted(sys.stdin)
-            return
-        yield from self._prompted(self._lines_of(descriptor, sys.stdin.encoding or "utf-8"))
+        encoding = sys.stdin.encoding or "utf-8"
+        if sys.platform == "win32":
+            from roleml.shared.windows_input import read_until
+
+            pieces = read_until(self._stopping, descriptor, encoding)
+        else:
+            pieces = self._pieces_of(descriptor)
+        yield from self._prompted(_lines_in(pieces, encoding))
 
     def _prompted(self, source: Iterable[str]) -> Iterator[str]:
         iterator = iter(source)
@@ -241,33 +245,35 @@ class RuntimeCLI(Runnable):
                 return
             yield line
 
-    def _lines_of(self, descriptor: int, encoding: str) -> Iterator[str]:
-        """Yield the lines of a file or terminal, until its end or until :meth:`stop`.
+    def _pieces_of(self, descriptor: int) -> Iterator[bytes]:
+        """Yield the bytes of a file or terminal as they arrive, until its end or until :meth:`stop`.
 
         This reads the descriptor directly, because a thread that waits within ``sys.stdin`` cannot be
         interrupted.
         """
-        data = b""
         wake, woken = socket.socketpair()
         self._wake = wake
         with wake, woken, selectors.DefaultSelector() as selector:
             selector.register(woken, selectors.EVENT_READ)
             regular = _register(selector, descriptor)
             while not self._stopping.is_set():
-                line, newline, rest = data.partition(b"\n")
-                if newline:
-                    data = rest
-                    yield line.decode(encoding, errors="replace")
-                    continue
                 ready = [] if regular else [key.fd for key, _ in selector.select()]
                 if not regular and descriptor not in ready:
                     continue
                 piece = os.read(descriptor, 65536)
                 if not piece:
-                    if data:
-                        yield data.decode(encoding, errors="replace")
                     return
-                data += piece
+                yield piece
+
+
+def _lines_in(pieces: Iterable[bytes], encoding: str) -> Iterator[str]:
+    """Yield each line as soon as it is complete. The last one needs no line break."""
+    rest = b""
+    for piece in pieces:
+        *lines, rest = (rest + piece).split(b"\n")
+        yield from (line.decode(encoding, errors="replace") for line in lines)
+    if rest:
+        yield rest.decode(encoding, errors="replace")
 
 
 def _register(selector: selectors.BaseSelector, descriptor: int) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 import tempfile
 from pathlib import Path
 
@@ -38,6 +39,18 @@ def explain(error: OSError) -> str:
     return f"{text}; {advice[error.errno]}" if error.errno in advice else text
 
 
+def error_text(error: BaseException) -> str:
+    """Return the text of an error, or else the name of its class.
+
+    pika describes the errors of sockets with `os.strerror`, which does not know those of Windows.
+    """
+    if sys.platform == "win32" and isinstance(error, OSError) and error.strerror == "Unknown error":
+        import ctypes
+
+        return f"[WinError {error.errno}] {ctypes.FormatError(error.errno or 0).rstrip('.')}"
+    return str(error) or type(error).__name__
+
+
 def is_disk_full(error: BaseException) -> bool:
     """Tell whether an error is that of a full disk or quota. `explain` says all that a user needs of it."""
     return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
@@ -48,6 +61,16 @@ def require_writable(folder: Path) -> None:
     whole = folder.absolute()
     existing = next(each for each in (whole, *whole.parents) if os.path.exists(each))
     try:
-        tempfile.TemporaryFile(dir=existing).close()
+        _create_temporary_file(existing)
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(folder)) from None
+
+
+def _create_temporary_file(folder: Path) -> None:
+    if sys.platform != "win32":
+        tempfile.TemporaryFile(dir=folder).close()
+    elif not folder.is_dir():  # Windows would say that it does not exist
+        raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
+    else:  # `tempfile` takes a refusal there for a name that is in use, and tries billions of others
+        file = folder / f".probe{os.urandom(4).hex()}"
+        os.close(os.open(file, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_TEMPORARY))

@@ -24,7 +24,7 @@ _NOT_OWN_HERE = (os.path.dirname(os.path.dirname(__file__)) + os.sep, sysconfig.
 #: Other machines have other folders. The last pattern is for generated code.
 _NOT_OWN = re.compile(
     r"/(site|dist)-packages/|/lib(64)?/python3[^/]*/|/roleml/(shared|messaging|core|library|simulation)/"
-    r"|\.pyx$|^<(?!stdin|i?python-input)"
+    r"|/Python3[^/]*/Lib/|\.pyx$|^<(?!stdin|i?python-input)"
 )
 _PACKAGE = re.compile(r".*-packages/(?!roleml/)[^/]+/?")
 #: These files call roles and models. An installed package that they call is the user's application.
@@ -65,11 +65,12 @@ def add_frames(error: BaseException) -> None:
 def _own(text: str) -> list[str]:
     frames, caller, installed = [], "", set[str]()
     for file, line, function, code in _FRAME.findall(text):
-        if _CALLERS.search(caller) and (package := _PACKAGE.match(file)):
+        path = file.replace("\\", "/")  # it may come from Windows
+        if _CALLERS.search(caller) and (package := _PACKAGE.match(path)):
             installed.add(package[0])
-        if file.startswith(tuple(installed)) or not (file.startswith(_NOT_OWN_HERE) or _NOT_OWN.search(file)):
+        if path.startswith(tuple(installed)) or not (file.startswith(_NOT_OWN_HERE) or _NOT_OWN.search(path)):
             frames.append(f"{_short(file)}, line {line}{function}" + (code and f"\n  {code.strip()}"))
-        caller = file
+        caller = path
     return frames
 
 

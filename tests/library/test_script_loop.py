@@ -18,6 +18,8 @@ from roleml.library.script_clients.ranks import RankAnswer
 from roleml.library.script_clients.rendezvous import FOLDER, Rendezvous
 from roleml.library.trainers.current_client import CLIENT, ROUND, client
 
+pytestmark = pytest.mark.posix
+
 
 @pytest.fixture
 def actor(monkeypatch: pytest.MonkeyPatch) -> Iterator[Connection]:

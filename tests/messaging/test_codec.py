@@ -23,6 +23,7 @@ from hypothesis import strategies as st
 from roleml.core.context import Relationships, RoleInstanceID
 from roleml.messaging.codec import Body, Codec, register_dataclass, register_named_tuple
 from roleml.messaging.exceptions import DecodeError, EncodeError
+from roleml.shared.extras import install_command
 
 pytestmark = [pytest.mark.one_try("code"), pytest.mark.cold_starts]
 
@@ -604,7 +605,7 @@ def test_without_cloudpickle_the_standard_pickle_is_used_and_its_limits_explaine
         "except Exception as error: print(type(error).__name__, error)\n"
     )
     assert out.startswith("EncodeError")
-    assert "pip install 'roleml[pickle]'" in out
+    assert install_command("pickle") in out
 
 
 def test_the_codec_does_not_import_heavy_packages() -> None:

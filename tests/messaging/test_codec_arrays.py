@@ -17,6 +17,7 @@ from hypothesis.extra import numpy as hnp
 
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.exceptions import DecodeError, EncodeError
+from roleml.shared.extras import install_command
 
 pytestmark = [pytest.mark.one_try("code"), pytest.mark.cold_starts]
 
@@ -354,7 +355,7 @@ def test_a_missing_package_is_named_with_its_extra(package: str, value: Any) -> 
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.startswith("DecodeError")
-    assert f"pip install 'roleml[{package}]'" in done.stdout
+    assert install_command(package) in done.stdout
 
 
 HOSTILE = [

@@ -14,6 +14,7 @@ from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.signing import Seals, load_key
+from roleml.shared.private_files import make_private
 
 KEY = b"k" * 32
 CODEC = Codec(allow_pickle=True)
@@ -182,9 +183,15 @@ def test_the_key_comes_from_a_file_or_from_the_environment(
     assert load_key(None) == b"e" * 32
     file = tmp_path / "key"
     file.write_text("f" * 32 + "\n")
-    file.chmod(0o600)
+    make_private(file)
     assert load_key(file) == b"f" * 32
     assert not caplog.records
+
+
+@pytest.mark.posix
+def test_a_key_that_others_can_read_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    file = tmp_path / "key"
+    file.write_text("f" * 32 + "\n")
     file.chmod(0o644)
     with caplog.at_level(logging.WARNING):
         load_key(file)

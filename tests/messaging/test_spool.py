@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
@@ -71,9 +72,11 @@ def test_a_file_is_private_has_no_name_and_ends_with_its_last_large_array(tmp_pa
     answer = Codec().decode(receive({"update": MODEL, "loss": np.ones(3)}))
     (file,) = spool._sizes
     status = os.fstat(file.fileno())
-    assert (status.st_nlink, status.st_mode & 0o077, list(tmp_path.iterdir())) == (0, 0, [])
+    if sys.platform != "win32":  # there, the file has a name until it is closed
+        assert (status.st_nlink, status.st_mode & 0o077, list(tmp_path.iterdir())) == (0, 0, [])
     del answer["update"]
     assert file.closed
+    assert not list(tmp_path.iterdir())
     assert answer["loss"].sum() == 3
 
 
@@ -156,6 +159,7 @@ def test_the_warning_at_the_limit_does_not_blame_the_folder(monkeypatch, caplog)
     assert caplog.messages[0].endswith("reached ROLEML_SPOOL_LIMIT_MB); to save memory, raise that limit")
 
 
+@pytest.mark.posix
 def test_files_leave_most_descriptors_free(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.sysconf", lambda _: 16)
     files = [spool.spool([b"content"]) for _ in range(3)]

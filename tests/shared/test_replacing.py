@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from roleml.shared.private_files import is_private
 from roleml.shared.replacing import create_secret, replace_text, replacing
 
 
@@ -42,6 +43,7 @@ def test_two_writers_do_not_mix_their_content(tmp_path: Path) -> None:
     assert [each.read_text() for each in tmp_path.iterdir()] == ["first"]
 
 
+@pytest.mark.posix
 def test_a_link_and_the_permissions_stay(tmp_path: Path) -> None:
     real, link = tmp_path / "real", tmp_path / "link"
     real.touch(0o600)
@@ -50,6 +52,7 @@ def test_a_link_and_the_permissions_stay(tmp_path: Path) -> None:
     assert (link.is_symlink(), real.read_text(), real.stat().st_mode & 0o777) == (True, "new", 0o600)
 
 
+@pytest.mark.posix
 def test_a_pipe_is_written_in_place(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)) as reader:
@@ -100,7 +103,8 @@ def test_what_is_written_beside_a_draft_of_the_same_name_is_moved_too(tmp_path: 
             for each in (draft, Path(f"{draft}.data"), draft.parent / "parts" / "1"):
                 each.write_text(f"{text} {each.name}")
     found = {
-        str(each.relative_to(tmp_path)): each.is_dir() or each.read_text() for each in tmp_path.rglob("*")
+        each.relative_to(tmp_path).as_posix(): each.is_dir() or each.read_text()
+        for each in tmp_path.rglob("*")
     }
     assert found == {
         "model.onnx": "second model.onnx",
@@ -110,6 +114,7 @@ def test_what_is_written_beside_a_draft_of_the_same_name_is_moved_too(tmp_path: 
     }
 
 
+@pytest.mark.posix
 @pytest.mark.parametrize("folder", [each for each in ("/dev/fd", "/proc/self/fd") if Path(each).is_dir()])
 @pytest.mark.parametrize("linked", [False, True])
 def test_a_redirected_stream_stays_connected_to_its_file(tmp_path: Path, folder: str, linked: bool) -> None:
@@ -129,5 +134,5 @@ def test_the_first_secret_stays(tmp_path, monkeypatch, has_links):
     create_secret(file, b"first")
     create_secret(file, b"second")
     assert file.read_bytes() == b"first"
-    assert file.stat().st_mode & 0o777 == 0o600
+    assert is_private(file)
     assert list(tmp_path.iterdir()) == [file]

@@ -41,6 +41,18 @@ def test_own_frames_are_found_in_the_folders_of_another_machine(own: str, home: 
     assert own_frames(error) == [f"{own}, line 3, in f"]
 
 
+@pytest.mark.parametrize("own", [r"C:\app\mine.py", r"C:\app\.venv\Lib\site-packages\my_app\model.py"])
+def test_own_frames_are_found_in_the_folders_of_windows(own: str) -> None:
+    packages = r"C:\app\.venv\Lib\site-packages"
+    error = remote(
+        r"C:\Program Files\Python312\Lib\threading.py",
+        rf"{packages}\roleml\core\actor\calls.py",
+        own,
+        rf"{packages}\torch\nn\linear.py",
+    )
+    assert own_frames(error) == [f"{own}, line 3, in f"]
+
+
 def test_the_last_five_different_frames_are_shown() -> None:
     assert [line[0] for line in own_frames(remote(*"abcdefgggg"))] == list("cdefg")
 

@@ -89,9 +89,10 @@ END
 install_packages() (
     packages=$folder/cpython/Lib/site-packages
     cd "$checkout"
-    "$tools/uv" pip install --quiet --python "$tools/python" --target "$packages" --link-mode copy --only-binary :all: \
+    "$tools/uv" pip install --quiet --python "$tools/python" --target "$packages" --link-mode copy \
         --python-platform x86_64-pc-windows-msvc --python-version $PYTHON_VERSION \
-        --constraint constraints.txt --requirement pyproject.toml --extra unit
+        --constraint constraints.txt --build-constraint constraints.txt --editable '.[unit]'
+    rm "$packages"/*roleml.pth # it has the path of Linux
     echo "R:\\" >"$packages/roleml.pth"
 )
 

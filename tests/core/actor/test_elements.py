@@ -478,7 +478,7 @@ def test_without_type_check_everything_is_accepted() -> None:
 
 @pytest.mark.parametrize(
     "impl",
-    [Impl(cls=dict), Impl(impl="text"), Impl(deserializer=lambda _: "text", deserializer_source="/dev/null")],
+    [Impl(cls=dict), Impl(impl="text"), Impl(deserializer=lambda _: "text", deserializer_source=__file__)],
 )
 def test_a_wrong_class_object_or_file_fails_when_implemented(impl: ElementImplementation) -> None:
     with pytest.raises(TypeError, match=r"element role.thing: .*(dict|str).* .*Thing"):

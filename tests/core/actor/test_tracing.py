@@ -139,7 +139,7 @@ def test_an_invalid_trace_header_begins_a_new_trace(spans: InMemorySpanExporter)
 
 def test_the_error_for_a_missing_package_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "opentelemetry", None)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install 'roleml\[otel\]'"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install .roleml\[otel\]"):
         OpenTelemetryTracing()
 
 

@@ -67,7 +67,7 @@ CASES = [
     ),
     (Colour, Colour.RED, 1, "red, not 1"),
     (Choice(("a",), numbers=True), 1, True, "a, not True"),
-    (Callable[[], int], len, pathlib.Path(), "a function or its dotted name, not PosixPath('.')"),
+    (Callable[[], int], len, pathlib.Path(), f"a function or its dotted name, not {pathlib.Path()!r}"),
     (DottedName(), "mlp", "xyzzy", "a dotted name such as 'package.module.Name', not 'xyzzy'"),
     (DottedName(aliases=("a",)), "xyzzy", 1, "a class or its dotted name, one of 'a', not 1"),
     (list[int | None], (None,), "a", "a list of values, not 'a'; write [a]"),

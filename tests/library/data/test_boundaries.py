@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import struct
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -249,8 +250,9 @@ def test_the_names_of_folders_are_parts_wrappers_or_classes(paths: str, classes:
 def test_hidden_files_and_links_upwards_are_left_out() -> None:
     for name in ("d/b", "d/a/c", "d/.git/x", "d/~$b", "d/Thumbs.db"):
         file(name, "")
-    Path("d/a/up").symlink_to(Path("d").absolute())
-    assert list(map(str, files_in(Path("d")))) == ["d/a/c", "d/b"]
+    if sys.platform != "win32":  # there, a link needs a privilege
+        Path("d/a/up").symlink_to(Path("d").absolute())
+    assert [each.as_posix() for each in files_in(Path("d"))] == ["d/a/c", "d/b"]
 
 
 def idx(name: str, values: Any) -> None:

@@ -109,7 +109,7 @@ def test_without_mlxtend_the_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     for name in [*sys.modules, "mlxtend"]:
         if name.partition(".")[0] == "mlxtend":
             monkeypatch.setitem(sys.modules, name, None)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install 'roleml\[mnist\]'"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install .roleml\[mnist\]"):
         MNIST5kDataset.read()
 
 

@@ -248,6 +248,7 @@ def test_a_rule_that_does_not_fit_the_table_fails_each_run(impose: Impose, given
         cells(file)
 
 
+@pytest.mark.posix
 def test_a_rule_holds_below_its_folder_and_through_links_and_nowhere_else(impose: Impose) -> None:
     (folder := Path("data").absolute()).mkdir()
     inside, outside = patients("data/a.csv", flu=3), patients("b.csv", flu=3)

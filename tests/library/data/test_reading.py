@@ -54,6 +54,7 @@ def test_several_clients_read_a_file_once() -> None:
     assert reads == [3, 4]
 
 
+@pytest.mark.posix
 @pytest.mark.skipif(sys.platform != "linux", reason="/proc shows what memory is shared")
 def test_several_processes_read_a_file_once_and_share_its_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -83,7 +84,10 @@ def test_a_file_system_without_locks_lets_each_process_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ROLEML_SHARED_DATA", str(tmp_path))
-    monkeypatch.setattr("fcntl.flock", Mock(side_effect=OSError(errno.ENOLCK, "No locks available")))
+    monkeypatch.setattr(
+        "roleml.library.data.common.reading.lock_file",
+        Mock(side_effect=OSError(errno.ENOLCK, "No locks available")),
+    )
     assert read_once(numbers_below)(3).tolist() == [0, 1, 2]
 
 

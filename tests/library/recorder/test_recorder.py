@@ -142,7 +142,7 @@ def test_the_error_for_a_missing_package_says_how_to_install_it(
     name: str, module: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)
-    with pytest.raises(ModuleNotFoundError, match=rf"pip install 'roleml\[{name}\]'"):
+    with pytest.raises(ModuleNotFoundError, match=rf"pip install .roleml\[{name}\]"):
         FORMATS[name](tmp_path)
 
 
@@ -170,10 +170,10 @@ def test_an_invalid_record_is_an_error_with_its_line(line: str, tmp_path: Path) 
 
 
 def test_values_without_a_json_type_are_written_as_text() -> None:
-    values: dict[str, Any] = {"a": np.float64(0.5), "b": np.int8(3), "c": Path("/x"), "d": np.arange(2)}
+    values: dict[str, Any] = {"a": np.float64(0.5), "b": np.int8(3), "c": Path("x"), "d": np.arange(2)}
     text = Entry(1.0, rml.RoleInstanceID("a", "b"), 1, values).to_json()
     assert json.loads(text) == {
-        "a": 0.5, "b": 3, "c": "/x", "d": "[0 1]", "time": 1.0, "source": "a/b", "step": 1
+        "a": 0.5, "b": 3, "c": "x", "d": "[0 1]", "time": 1.0, "source": "a/b", "step": 1
     }  # fmt: skip
 
 

@@ -168,7 +168,7 @@ def test_a_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     module = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     monkeypatch.setitem(sys.modules, module, None)
     monkeypatch.delattr(module, raising=False)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install 'roleml\[zstd\]'"):
+    with pytest.raises(ModuleNotFoundError, match=r"pip install .roleml\[zstd\]"):
         Pipeline(["zstd"])
 
 

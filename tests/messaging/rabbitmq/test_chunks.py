@@ -151,6 +151,7 @@ def test_a_stalled_body_is_dropped() -> None:
     assert len(found) == 0
 
 
+@pytest.mark.posix
 def test_a_kernel_without_huge_pages_sends_and_receives_large_bodies(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mmap.MADV_HUGEPAGE", 9999, raising=False)  # no kernel knows this advice
     monkeypatch.setattr("roleml.messaging.codec.frame._HUGE_BYTES", 1)

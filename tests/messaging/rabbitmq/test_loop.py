@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -61,7 +62,7 @@ def test_the_loop_writes_what_does_not_fit_or_was_not_collected(writer: Writer, 
         writer.loop.collect_writes()
     writer.write(data)
     writer.loop.write_collected()
-    assert writer.left
+    assert writer.left or sys.platform == "win32"  # an idle socket there takes a write of any size
     while len(received) < len(data):
         writer.poll()
         received += writer.theirs.recv(len(data))

@@ -16,6 +16,8 @@ from roleml.messaging.rabbitmq.private.broker import BrokerNotUpError, PrivateBr
 from roleml.messaging.rabbitmq.private.node import free_ports
 from roleml.messaging.rabbitmq.private.server import Server
 
+pytestmark = pytest.mark.posix
+
 DEBIAN = "usr/lib/rabbitmq/bin"
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import ssl
-import subprocess
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -14,6 +13,8 @@ import pytest
 
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.admin.management import ManagementAPI
+from roleml.messaging.rabbitmq.private.authority import issue_certificate
+from roleml.messaging.rabbitmq.private.endpoint import AUTHORITY, CERTIFICATE, CERTIFICATE_KEY
 from roleml.messaging.rabbitmq.url import BrokerURL
 
 
@@ -95,18 +96,11 @@ class Pages(HTTPServer):
 
 @pytest.fixture
 def certificate(tmp_path: Path) -> Path:
-    """A certificate for pages.example, which is its own authority."""
+    """A certificate for pages.example, in one file with its authority."""
+    issue_certificate(tmp_path, ["pages.example", "localhost"])
     file = tmp_path / "pages.pem"
-    subprocess.run(
-        [
-            *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes".split(),
-            *("-subj", "/CN=pages.example", "-addext", "subjectAltName=DNS:pages.example,DNS:localhost"),
-            *("-keyout", str(tmp_path / "pages.key"), "-out", str(file)),
-        ],
-        check=True,
-        capture_output=True,
-        timeout=60,
-    )
+    file.write_bytes((tmp_path / CERTIFICATE).read_bytes() + (tmp_path / AUTHORITY).read_bytes())
+    (tmp_path / CERTIFICATE_KEY).rename(file.with_suffix(".key"))
     return file
 
 

@@ -154,6 +154,7 @@ def test_an_application_without_actors_is_refused() -> None:
         Provision("app", {})
 
 
+@pytest.mark.posix
 def test_the_script_and_the_definitions_have_the_same_content(tmp_path: Path) -> None:
     """Run the script with a rabbitmqctl that records its arguments."""
     told = tmp_path / "told"
@@ -185,6 +186,7 @@ def test_the_script_and_the_definitions_have_the_same_content(tmp_path: Path) ->
     assert {path.name for path in tmp_path.iterdir()} == {"told", "rabbitmqctl"}
 
 
+@pytest.mark.posix
 def test_the_script_stops_at_the_first_error(tmp_path: Path) -> None:
     done = subprocess.run(
         ["sh", "-c", Provision("app", {"alice": "?"}).script()],
