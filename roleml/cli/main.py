@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -154,6 +155,7 @@ def parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit code: 0 done, 1 failed, 2 usage error, 130 interrupted."""
     if arguments is None:
+        _open_missing_streams()
         use_utf8_streams()
     with surviving_its_reader(), break_as_interrupt():
         root, words = parser(), list(sys.argv[1:] if arguments is None else arguments)
@@ -166,6 +168,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
             with postponing_full_collections():
                 return _run(options)
         return _run(options)
+
+
+def _open_missing_streams() -> None:
+    """Use the null device for the standard streams that a program lacks, as it does under pythonw.exe."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, mode, encoding="utf-8", errors="replace"))  # noqa: SIM115
 
 
 def _run(options: argparse.Namespace) -> int:
