@@ -24,6 +24,7 @@ def test_an_unpacked_release_runs_in_place(name: str, version: tuple[int, ...], 
     assert server.inside(tmp_path) == server.outside(tmp_path) == tmp_path
 
 
+@pytest.mark.posix
 def test_a_root_file_system_runs_with_chroot(tmp_path: Path) -> None:
     root = tmp_path.resolve()
     install(root / "usr/lib/rabbitmq/bin")
