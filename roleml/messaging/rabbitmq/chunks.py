@@ -20,7 +20,7 @@ from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import DecodeError
 from roleml.messaging.progress import Gauge, TransferProgress
 from roleml.messaging.rabbitmq import topology
-from roleml.messaging.rabbitmq.headers import HeaderError, wrong_type
+from roleml.messaging.rabbitmq.headers import wrong_header, wrong_type
 from roleml.messaging.rabbitmq.large_bodies import (
     Chunk,
     Note,
@@ -291,7 +291,7 @@ class Chunks:
             what = f"out of order: expected {transfer.next_index}"
             cause = None
             if index == transfer.next_index:
-                cause = HeaderError("crc", "is not the CRC-32 of its content, as an unsigned integer")
+                cause = wrong_header("crc", "is not the CRC-32 of its content, as an unsigned integer")
                 what = f"damaged: {cause}"
             self.fail(source, transfer_id, f"chunk {index} of a body from {source} is {what}")
             raise TransferError(self._failed[key], transfer.tags) from cause

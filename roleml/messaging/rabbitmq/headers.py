@@ -44,22 +44,24 @@ T = TypeVar("T")
 class MalformedError(ValueError):
     """The headers are not those of an envelope."""
 
-
-class HeaderError(MalformedError):
-    """One header is missing or wrong."""
-
-    def __init__(self, header: str, problem: str) -> None:
-        super().__init__(f"header {header!r} {problem}")
-        self.header = header
+    #: the name of the header, if a single one is missing or wrong
+    header = ""
 
 
-def wrong_type(headers: Mapping[str, Any], **types: type) -> HeaderError:
+def wrong_header(name: str, problem: str) -> MalformedError:
+    """Return the error for one header, whose `problem` is a text such as "is missing"."""
+    error = MalformedError(f"header {name!r} {problem}")
+    error.header = name
+    return error
+
+
+def wrong_type(headers: Mapping[str, Any], **types: type) -> MalformedError:
     """Return the error for the first header that lacks its type, `str` or `int`. There must be one."""
     name = next(name for name, kind in types.items() if not isinstance(headers.get(name), kind))
     if name not in headers:
-        return HeaderError(name, "is missing")
+        return wrong_header(name, "is missing")
     expected = "text" if types[name] is str else "an integer"
-    return HeaderError(name, f"is {type(headers[name]).__name__}, not {expected}")
+    return wrong_header(name, f"is {type(headers[name]).__name__}, not {expected}")
 
 
 def headers_of(envelope: Envelope) -> dict[str, Any]:
@@ -130,14 +132,14 @@ def envelope_of(
             _label(headers, "boot") if "boot" in headers else "",
         )
     except KeyError as e:
-        raise HeaderError(e.args[0], "is missing") from None
+        raise wrong_header(e.args[0], "is missing") from None
 
 
 def _choice(headers: Mapping[str, Any], name: str, choices: Mapping[str, T]) -> T:
     value = headers[name]
     if type(value) is str and value in choices:
         return choices[value]
-    raise HeaderError(name, f"is not one of {', '.join(choices)}")
+    raise wrong_header(name, f"is not one of {', '.join(choices)}")
 
 
 def _text(headers: Mapping[str, Any], name: str) -> str:
@@ -145,7 +147,7 @@ def _text(headers: Mapping[str, Any], name: str) -> str:
     if not isinstance(value, str):
         raise wrong_type(headers, **{name: str})
     if _nbytes(value) > MAX_TEXT_BYTES:
-        raise HeaderError(name, f"is longer than {MAX_TEXT_BYTES} bytes")
+        raise wrong_header(name, f"is longer than {MAX_TEXT_BYTES} bytes")
     return value
 
 
@@ -156,7 +158,7 @@ def _label(headers: Mapping[str, Any], name: str) -> str:
         return value  # nearly always
     value = _text(headers, name)
     if printable(value) != value:
-        raise HeaderError(name, "has control characters")
+        raise wrong_header(name, "has control characters")
     return value
 
 
@@ -167,14 +169,14 @@ def _nbytes(text: str) -> int:
 def _address(headers: Mapping[str, Any], name: str) -> tuple[str, str]:
     actor, separator, endpoint = _label(headers, name).partition("/")
     if not separator or "/" in endpoint:
-        raise HeaderError(name, "is not actor/endpoint")
+        raise wrong_header(name, "is not actor/endpoint")
     if _nbytes(actor) + _nbytes(endpoint) > MAX_ADDRESS_BYTES:
-        raise HeaderError(name, f"is longer than {MAX_ADDRESS_BYTES} bytes")
+        raise wrong_header(name, f"is longer than {MAX_ADDRESS_BYTES} bytes")
     return actor, endpoint
 
 
 def _sequence(headers: Mapping[str, Any]) -> int:
     value = headers["sequence"]
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise HeaderError("sequence", "is not an integer of at least 0")
+        raise wrong_header("sequence", "is not an integer of at least 0")
     return value

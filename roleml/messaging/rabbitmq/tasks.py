@@ -42,7 +42,7 @@ from roleml.messaging.rabbitmq.call_order import Roles
 from roleml.messaging.rabbitmq.chunks import Chunks, Transfer, TransferError
 from roleml.messaging.rabbitmq.connection import Connection, Timer
 from roleml.messaging.rabbitmq.handover import Handover
-from roleml.messaging.rabbitmq.headers import HeaderError
+from roleml.messaging.rabbitmq.headers import wrong_header
 from roleml.messaging.rabbitmq.large_bodies import (
     as_kept,
     has_spare,
@@ -351,7 +351,7 @@ class ArrivingTasks:
 def _count_in(headers: Mapping[str, Any], name: str) -> int:
     count = headers.get(name, 0)
     if type(count) is not int or not 0 <= count < MOST_COUNT:
-        raise HeaderError(name, "is not a count")
+        raise wrong_header(name, "is not a count")
     return count
 
 
