@@ -14,6 +14,7 @@ from pika.adapters.utils.connection_workflow import AMQPConnectorException
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.rabbitmq.proxy import ProxyError
 from roleml.messaging.rabbitmq.url import ESCAPES, BrokerURL
+from roleml.shared.system_errors import error_text
 
 #: The errors of pika and the system for a connection that cannot be opened. An unknown host and a refused
 #: certificate are an `AMQPConnectorException`, which is not an `AMQPError`.
@@ -212,7 +213,7 @@ def describe_outage(error: BaseException) -> str:
     cause = error.__cause__
     if isinstance(cause, CONNECTION_ERRORS) and not reply_code(cause) and may_pass(error):
         *_, innermost = _causes(error)
-        return f"cannot reach the broker: {str(innermost) or type(innermost).__name__}; {_INTERRUPTED}"
+        return f"cannot reach the broker: {error_text(innermost)}; {_INTERRUPTED}"
     return str(error)
 
 
@@ -221,7 +222,7 @@ def _reason(url: BrokerURL, error: BaseException, *, has_worked: bool) -> str:
         return str(error)
     *_, innermost = _causes(error)
     hint = "" if has_worked else _proxy_hint(url, error)
-    return f"{str(innermost) or type(innermost).__name__}; {_advice(url, error, has_worked=has_worked)}{hint}"
+    return f"{error_text(innermost)}; {_advice(url, error, has_worked=has_worked)}{hint}"
 
 
 def _proxy_hint(url: BrokerURL, error: BaseException) -> str:
