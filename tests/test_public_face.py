@@ -20,6 +20,7 @@ pytestmark = pytest.mark.cold_starts
 
 ROOT = Path(__file__).resolve().parent.parent
 
+ONLY_ON_WINDOWS = ("roleml.shared.win32", "roleml.shared.windows_children")
 MODULES = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
     for path in (ROOT / "roleml").rglob("*.py")
@@ -75,7 +76,7 @@ PUBLIC = {
 
 
 @pytest.mark.extra
-@pytest.mark.parametrize("module", MODULES)
+@pytest.mark.parametrize("module", [each for each in MODULES if each not in ONLY_ON_WINDOWS])
 def test_a_module_can_be_imported_and_has_the_names_that_it_lists(module: str) -> None:
     loaded = importlib.import_module(module)
     names = getattr(loaded, "__all__", [])

@@ -27,7 +27,7 @@ from roleml.shared.launchers import SITE_LAUNCHER
 from roleml.shared.process_tree import is_running
 from tests.actors import Actors
 
-pytestmark = pytest.mark.cold_starts
+pytestmark = [pytest.mark.posix, pytest.mark.cold_starts]
 
 #: Like torchrun, it gives each rank its own session. Unlike torchrun, it never ends one.
 LAUNCHER = """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 
+import numpy as np
 import pytest
 
 from tests.programs import write_application
@@ -91,8 +92,10 @@ def test_actors_in_processes_get_the_result_of_one_process(windows, broker_url):
     for folder, flags in [("together", []), ("apart", ["--processes", "--broker", broker_url])]:
         code, text = windows.run("-m", "roleml", "simulate", "study.yaml", "-o", folder, *flags)
         assert code == 0, text
-        results.append(json.loads((windows.folder / folder / "outcome.json").read_text())["result"])
-    assert results[0]["loss"] == results[1]["loss"]
+        with np.load(windows.folder / folder / "model.npz") as model:
+            results.append({name: array.tolist() for name, array in model.items()})
+    assert results[0]
+    assert results[0] == results[1]
 
 
 def test_a_sweep_completes_its_runs_also_through_a_launcher(windows):
