@@ -91,7 +91,7 @@ install_packages() (
     cd "$checkout"
     "$tools/uv" pip install --quiet --python "$tools/python" --target "$packages" --link-mode copy \
         --python-platform x86_64-pc-windows-msvc --python-version $PYTHON_VERSION \
-        --constraint constraints.txt --build-constraint constraints.txt --editable '.[unit]'
+        --constraint constraints.txt --build-constraint constraints.txt --editable '.[unit,plot]' # sweeps need plots
     rm "$packages"/*roleml.pth # it has the path of Linux
     echo "R:\\" >"$packages/roleml.pth"
 )

@@ -84,7 +84,7 @@ class Windows:
         found = []
         for process in psutil.process_iter(["name"]):
             with contextlib.suppress(psutil.Error):
-                is_python = process.info["name"] == "python.exe"
+                is_python = process.info["name"] in ("python.exe", "pythonw.exe")
                 if is_python and process.environ().get(_OWNER) == str(self.folder):
                     found.append(process)
         return found
