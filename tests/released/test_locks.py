@@ -14,6 +14,8 @@ from roleml.runs.lock import is_abandoned, locked
 from roleml.shared.usage import CommandError
 from tests.released.releases import LAST_RELEASE
 
+pytestmark = pytest.mark.cold_starts  # a killed stand-in would end before the process with the locks
+
 HOLDER = """
 import os, sys
 from pathlib import Path

@@ -114,7 +114,7 @@ def test_a_sweep_completes_its_runs_also_through_a_launcher(windows):
 def test_an_interrupted_sweep_lets_its_run_clean_up(windows):
     write_study(windows, 100_000)
     sweep = start_with_keyboard(windows, "sweep", "study.yaml", "--seeds", "1", "-o", "sweep")
-    until(lambda: any(windows.folder.glob("sweep/*/metrics*")) or sweep.process.poll() is not None)
+    until(lambda: any(windows.folder.glob("sweep/*/record.csv")) or sweep.process.poll() is not None)
     press(windows, "Ctrl-C")
     assert sweep.end() == 130, sweep.text
     (file,) = windows.folder.glob("sweep/*/run.json")
