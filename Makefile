@@ -108,7 +108,7 @@ test-oldest: $(BIN)/uv ## messaging, broker and library tests with the oldest ve
 	  --python '$(PYTHON)' --no-emit-index-url --no-annotate --quiet --output-file $(VENV)/oldest.txt
 	@$(MAKE) --no-print-directory test-part VENV=.venv-oldest VERSIONS=$(VENV)/oldest.txt
 
-test-part: $(VENV)/.test broker
+test-part: $(VENV)/.test broker node
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(PART) $(ARGS)
 
 update: $(BIN)/uv ## pin the newest versions in constraints.txt, for each Python and platform

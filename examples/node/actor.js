@@ -18,6 +18,8 @@ const MESSAGE = "roleml.core.role.types:Message";
 const REMEMBERED = 10_000;
 /** The timeout of a call. It also ends the wait for a callee that is lost. */
 const CALL_MS = 60_000;
+const RETRY_MS = 1000;
+const LEAVE_MS = 5000;
 
 /** An error that blames the caller. A Python caller gets a `CallerError`, and for others a `HandlerError`. */
 export class CallerError extends Error {}
@@ -67,7 +69,9 @@ export class Actor {
   async stop(timeoutMs = 8000) {
     this.#isStopping = true;
     await Promise.race([Promise.all(this.#serving), sleep(timeoutMs, null, { ref: false })]);
-    await this.#transport.stop();
+    // A broker with a memory alarm confirms nothing. Without the goodbye, the last will tells the others.
+    const leaving = this.#transport.stop().catch((error) => this.#warn("the stop", error));
+    await Promise.race([leaving, sleep(LEAVE_MS, null, { ref: false })]);
   }
 
   /** Call a service of the role `target`, which is `actor/role`, and return its value. */
@@ -77,13 +81,14 @@ export class Actor {
     const headers = { kind: "service", id: randomUUID(), from: this.address, to: target, channel: service };
     const route = { exchange: CALL, key: `to.${callee}.${role}.service.${service}`, chunkKey: `to.${callee}.@process` };
     const body = encode(new NamedTuple(MESSAGE, [args, payloads]));
+    const signal = AbortSignal.timeout(CALL_MS); // a call that has timed out is not sent after an outage
     let timer;
     try {
       /** @type {Incoming} */
       const reply = await new Promise((resolve, reject) => {
         this.#calls.set(headers.id, { callee, resolve, reject });
         timer = setTimeout(reject, CALL_MS, new Error(`${target}.${service} has not answered in ${CALL_MS} ms`));
-        this.#transport.send(route, headers, body, { mandatory: true, expiration: CALL_MS }).catch(reject);
+        this.#transport.send(route, headers, body, { mandatory: true, expiration: CALL_MS, signal }).catch(reject);
       });
       const content = contentOf(reply);
       if (reply.headers.answer === "value") return content;
@@ -114,7 +119,7 @@ export class Actor {
 
   #receive(/** @type {Incoming} */ message) {
     const { headers } = message;
-    const isTask = headers.kind === "task" && headers.id !== "" && !headers.question;
+    const isTask = headers.kind === "task" && !headers.question;
     if (isTask && this.#isStopping) return; // it stays in its queue
     if (!isTask) message.acknowledge(); // only a task may run again in the next process
     if (headers.kind === "result") {
@@ -138,7 +143,7 @@ export class Actor {
       const work = this.#unanswered.get(key) ?? { cancellation, reply: this.#run(request, cancellation.signal) };
       this.#unanswered.set(key, work);
       // After an outage, the broker redelivers a task, and the caller of a service asks for its outcome.
-      if (!(await this.#answer(request.headers, "result", await work.reply))) return;
+      while (!(await this.#answer(request.headers, "result", await work.reply))) await sleep(RETRY_MS);
       this.#unanswered.delete(key);
       const [oldest] = this.#answered.add(key);
       if (this.#answered.size > REMEMBERED) this.#answered.delete(oldest);

@@ -5,6 +5,7 @@ import amqp from "amqplib";
 
 /** @import { ConsumeMessage } from "amqplib" */
 /** @typedef {Record<string, any>} Headers */
+/** @typedef {{parts: Buffer[], bytes: number, held: ConsumeMessage[], timer: NodeJS.Timeout, isTaken?: true}} Transfer */
 
 const CHUNK_BYTES = 128 << 10;
 /** A body is dropped after this time without a chunk. */
@@ -24,7 +25,7 @@ export function split(/** @type {Buffer} */ body, /** @type {string} */ sender) 
 
 /** The chunks that one connection has received. The broker keeps them until their message is acknowledged. */
 export class Chunks {
-  /** @type {Map<string, {parts: Buffer[], bytes: number, held: ConsumeMessage[], timer: NodeJS.Timeout}>} */
+  /** @type {Map<string, Transfer>} */
   #transfers = new Map();
   #changes = new EventEmitter();
 
@@ -60,11 +61,12 @@ export class Chunks {
   async take(/** @type {Headers} */ headers) {
     const key = keyOf(headers);
     const transfer = this.#transfer(key);
-    while (transfer.bytes < headers.size && this.#transfers.has(key)) await once(this.#changes, key);
-    clearTimeout(transfer.timer);
-    this.#transfers.delete(key);
+    // Only chunks in another queue can be late. A repeated message may come without any.
+    const mayWait = (headers.kind === "service" || headers.kept) && !transfer.isTaken;
+    while (mayWait && transfer.bytes < headers.size && this.#transfers.has(key)) await once(this.#changes, key);
     const body = transfer.bytes === headers.size ? Buffer.concat(transfer.parts) : null;
-    return { body, held: transfer.held };
+    Object.assign(transfer, { parts: [], bytes: 0, isTaken: true });
+    return { body, held: transfer.held.splice(0) };
   }
 
   #transfer(/** @type {string} */ key) {

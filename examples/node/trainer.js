@@ -66,11 +66,26 @@ async function train(/** @type {Sample[]} */ samples, /** @type {Request} */ { a
   return { update, data_size: samples.length, metrics: { loss } };
 }
 
+/** @type {(file: string) => Sample[]} */
+function readSamples(file) {
+  const problem = `${file} must be JSON of the form [{"x": [0.5, ...], "y": 3}, ...]`;
+  let samples;
+  try {
+    samples = JSON.parse(readFileSync(file, "utf8"));
+  } catch (error) {
+    throw error instanceof SyntaxError ? new Error(problem) : error;
+  }
+  const isSample = (/** @type {any} */ each) =>
+    Array.isArray(each?.x) && each.x.every(Number.isFinite) && Number.isInteger(each.y) && each.y >= 0;
+  if (!Array.isArray(samples) || !samples.every(isSample)) throw new Error(problem);
+  return samples;
+}
+
 const [name, file] = process.argv.slice(2);
 const url = process.env.ROLEML_BROKER;
 try {
   if (!file || !url) throw new Error("usage: ROLEML_BROKER=amqp://... node trainer.js NAME SAMPLES.json");
-  const samples = JSON.parse(readFileSync(file, "utf8"));
+  const samples = readSamples(file);
   const actor = new Actor(url, name, {
     name: "trainer",
     tasks: { train2: (request) => train(samples, request) },

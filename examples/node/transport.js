@@ -42,7 +42,7 @@ export class Transport extends EventEmitter {
   /** Connect, and reconnect after each outage. Only the first attempt throws. */
   async start() {
     const connectionName = `${this.name} (pid ${process.pid} on ${hostname()})`;
-    this.#connection = await amqp.connect(this.broker.address, {
+    const connecting = amqp.connect(this.broker.address, {
       ...this.broker.socket,
       noDelay: true,
       timeout: 10_000,
@@ -52,6 +52,10 @@ export class Transport extends EventEmitter {
         maxDelay: 2000,
         setup: (/** @type {amqp.ChannelModel} */ model) => this.#setUp(model),
       },
+    });
+    this.#connection = await connecting.catch((error) => {
+      if (!error.message.includes("Expected ConnectionOpenOk")) throw error;
+      throw new Error(`the vhost ${this.broker.address.vhost} does not exist, or this user may not use it`);
     });
     this.#connection.on("error", () => {}); // "reconnect-scheduled" follows, with the same error
     this.#connection.on("connect", () => console.warn(`${this.name} has reconnected`));
@@ -88,10 +92,10 @@ export class Transport extends EventEmitter {
    * @param {{exchange: string, key: string, chunkKey?: string, headers?: Headers}} route
    * @param {Headers} headers
    * @param {Buffer} body
-   * @param {amqp.Options.Publish} options
+   * @param {amqp.Options.Publish & {signal?: AbortSignal}} options The signal ends the wait for a connection.
    */
-  async send(route, headers, body, options = {}) {
-    while (!this.#session) await once(this, "connected");
+  async send(route, headers, body, { signal, ...options } = {}) {
+    while (!this.#session) await once(this, "connected", { signal });
     const { channel } = this.#session;
     this.sent.messages++;
     this.sent.nbytes += body.length;
@@ -140,7 +144,7 @@ export class Transport extends EventEmitter {
     };
 
     // A provisioned user may not declare these exchanges, and finds them in place.
-    for (const exchange of this.broker.userPrefix ? [] : [CALL, PRESENCE])
+    for (const exchange of this.broker.isProvisioned ? [] : [CALL, PRESENCE])
       await channel.assertExchange(exchange, "topic");
     // The exclusive consumer of the inbox is the lock on the actor's name, so it comes before the last will.
     await consume("@inbox", ["@inbox"], queueOptions("@actor", "inbox", WEEK_S)).catch((error) => {
@@ -219,9 +223,20 @@ export class Transport extends EventEmitter {
       return `broker user ${properties.userId} claims to be ${headers.from}`;
     }
     if (fields.exchange !== CALL || "x-death" in headers) return "it was redirected from another queue";
-    if (headers.kind === "chunk") return null;
-    const wrong = ["id", "to", "channel"].find((name) => typeof headers[name] !== "string");
-    if (wrong) return `its header '${wrong}' is not a string`;
+    const isChunk = headers.kind === "chunk";
+    const texts = isChunk ? [] : ["kind", "id", "to", "channel"];
+    const integers = [];
+    if ("transfer" in headers) {
+      texts.push("transfer");
+      integers.push(...(isChunk ? ["index", "crc"] : ["size"]));
+    }
+    const wrongText = texts.find((name) => typeof headers[name] !== "string");
+    if (wrongText) return `its header '${wrongText}' is not a string`;
+    const wrongInteger = integers.find((name) => !Number.isInteger(headers[name]));
+    if (wrongInteger) return `its header '${wrongInteger}' is not an integer`;
+    if (isChunk) return null;
+    const needsId = ["service", "task"].includes(headers.kind) && !headers.question;
+    if (needsId && !headers.id) return "its header 'id' is empty";
     const isOurs = headers.to.startsWith(`${this.name}/`) && fields.routingKey.startsWith(`to.${this.name}.`);
     return isOurs ? null : `it was sent to ${headers.to}`;
   }

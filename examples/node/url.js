@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import amqp from "amqplib";
 
-const OPTIONS = ["heartbeat", "password_file", "cafile", "cadata", "certfile", "keyfile", "server_name"];
+const OPTIONS = ["heartbeat", "password_file", "cafile", "cadata", "certfile", "keyfile", "server_name", "identity"];
 
 /** Return the `address` and the `socket` options for amqplib. Throws for an option that this file lacks. */
 export function parseBrokerUrl(/** @type {string} */ text, /** @type {string} */ actor) {
@@ -24,6 +24,9 @@ export function parseBrokerUrl(/** @type {string} */ text, /** @type {string} */
   username ||= options.certfile ? ownUser : "guest";
   let password = decodeURIComponent(url.password);
   if (!password && options.password_file) password = readPassword(options.password_file, username);
+  const { identity = username === ownUser ? "required" : "claimed" } = options;
+  if (!["required", "claimed"].includes(identity)) throw new Error("the option identity is required or claimed");
+  if (identity === "required" && username !== ownUser) throw new Error(`identity=required needs the user ${ownUser}`);
 
   const read = (/** @type {string} */ name) => (options[name] ? readFileSync(options[name]) : undefined);
   return {
@@ -43,8 +46,9 @@ export function parseBrokerUrl(/** @type {string} */ text, /** @type {string} */
       servername: options.server_name,
       credentials: options.certfile && !password ? amqp.credentials.external() : undefined,
     },
-    /** If each actor has its own broker user, the names of all users begin with this. */
-    userPrefix: username === ownUser ? `${vhost}.` : null,
+    isProvisioned: username === ownUser,
+    /** If senders are verified, the name of each one's broker user begins with this. */
+    userPrefix: identity === "required" ? `${vhost}.` : null,
   };
 }
 

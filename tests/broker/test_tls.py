@@ -174,7 +174,8 @@ def test_the_javascript_actor_logs_in_by_certificate_or_password_and_verifies_th
 ) -> None:
     passwords = tmp_path / "passwords"
     passwords.write_text("app.alice:secret-of-app.alice\napp.bob:secret-of-app.bob\n", encoding="utf-8")
-    for url in (secured.url(cert="app.{actor}"), f"{encrypted.url('{actor}')}&password_file={passwords}"):
+    with_password = f"{encrypted.url('{actor}')}&password_file={passwords}&identity=required"
+    for url in (secured.url(cert="app.{actor}"), with_password):
         asking = Role()
         actors.start("alice", {"asking": asking}, relationships={"worker": ["bob/worker"]}, broker=url)
         with NodeProgram.start_worker("bob", url) as bob:
@@ -182,9 +183,11 @@ def test_the_javascript_actor_logs_in_by_certificate_or_password_and_verifies_th
             assert asking.call("worker", "echo")["caller"] == "alice/asking"
             bob.terminate()
             assert bob.end() == 0
-    with NodeProgram.start_worker("bob", secured.url(cert="app.bob", ca="foreign/ca.pem")) as bob:
-        assert bob.end() == 1
-    assert "certificate" in bob.text
+    wrong_name = f"{secured.url(cert='app.bob')}&server_name=other.example"
+    for url in (secured.url(cert="app.bob", ca="foreign/ca.pem"), wrong_name):
+        with NodeProgram.start_worker("bob", url) as bob:
+            assert bob.end() == 1
+        assert "certificate" in bob.text
 
 
 def test_actors_work_through_a_proxy_that_reads_nothing_and_cuts_its_tunnels(

@@ -206,12 +206,41 @@ def test_forged_and_malformed_requests_are_rejected(pair):
             ({"from": "py/boss"}, "claims to be py/boss"),
             ({"from": 7}, "'from' is not actor/role"),
             ({"id": 1}, "'id' is not a string"),
+            ({"id": ""}, "'id' is empty"),
+            ({"kind": None}, "'kind' is not a string"),
+            ({"transfer": "t", "size": {"valueOf": 1, "toString": 1}}, "'size' is not an integer"),
+            ({"kind": "chunk", "transfer": {"toString": 1}}, "'transfer' is not a string"),
             ({"to": "py/boss"}, "it was sent to py/boss"),
         ]:
             properties = pika.BasicProperties(headers=honest | change, user_id=boss.place.user("eve"))
             channel.basic_publish("rml.call", "to.js.worker.task.hold-task", b"", properties)
             assert text in worker.line_with("rejected a message")
     assert boss.call(WORKER, "runs") == runs
+
+
+def test_a_task_without_its_chunks_does_not_block_the_later_ones(boss):
+    headers = {"kind": "task", "id": "2", "from": "eve/role", "to": "js/worker", "channel": "echo-task"}
+    with channel_to(boss.place.url("eve")) as channel:
+        channel.confirm_delivery()
+        headers |= {"transfer": "lost", "size": 1 << 20}
+        properties = pika.BasicProperties(headers=headers, user_id=boss.place.user("eve"))
+        channel.basic_publish("rml.call", "to.js.worker.task.echo-task", b"", properties)
+    assert boss.call_task(WORKER, "echo-task").result(DEADLINE_S)["caller"] == "py/boss"
+
+
+def test_an_unknown_vhost_is_named(broker_node):
+    with NodeProgram.start_worker("js", broker_node.url(vhost="absent")) as worker:
+        assert worker.end() == 1
+    assert "the vhost absent does not exist" in worker.text
+
+
+@pytest.mark.parametrize("content", ["a,b", '{"a": 1}', '[{"x": ["1"], "y": 0}]', "[null]"])
+def test_the_trainer_rejects_a_file_without_samples(tmp_path, content):
+    file = tmp_path / "share.json"
+    file.write_text(content)
+    with NodeProgram(EXAMPLE / "trainer.js", "js", str(file), broker="amqp://localhost:1") as trainer:
+        assert trainer.end() == 1
+    assert "share.json must be JSON of the form" in trainer.text
 
 
 def test_a_second_process_with_the_same_name_is_refused(boss):
@@ -288,6 +317,7 @@ def test_status_and_doctor_raise_no_alarm(managed_node, stack, capsys):
         ("amqp://user:secret@localhost/app?proxy=x", "has the option proxy"),
         ("amqp://user:secret@localhost:1,localhost:2/app", "with one host"),
         ("amqp://user:secret@localhost/app?cafile=ca.pem", "needs amqps://"),
+        ("amqp://user:secret@localhost/app?identity=required", "needs the user app.js"),
     ],
 )
 def test_a_url_that_the_actor_cannot_honour_is_rejected(url, text):
