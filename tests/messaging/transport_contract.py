@@ -16,7 +16,7 @@ import pytest
 
 from roleml.messaging.codec import Codec
 from roleml.messaging.codec.frame import Body
-from roleml.messaging.envelope import Envelope, Kind
+from roleml.messaging.envelope import Answer, Envelope, Kind
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.messaging.filters import filter_of, passes, stamps_of
 from roleml.messaging.transport import Absence, Presence, Transport, open_transport
@@ -68,7 +68,8 @@ class Peer:
     def _envelope(self, target: str, kind: Kind, id: str) -> Envelope:
         actor, _, rest = target.partition("/")
         endpoint, _, channel = rest.partition(".")
-        return Envelope(kind, id, (self.name, "me"), (actor, endpoint), channel or "x")
+        answer = Answer.VALUE if kind is Kind.RESULT else None
+        return Envelope(kind, id, (self.name, "me"), (actor, endpoint), channel or "x", answer=answer)
 
     def publish(self, channel: str, content: Any, sequence: int = 1, **args: Any) -> None:
         envelope = Envelope(Kind.EVENT, "", (self.name, "me"), ("", ""), channel, sequence)
