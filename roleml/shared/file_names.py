@@ -37,7 +37,7 @@ def is_single_name(text: str) -> bool:
 
 def names_drive(text: str) -> bool:
     """Return True if this system would read a text as a path on a drive, such as `D:scans`."""
-    return PLATFORM == "win32" and re.match(r"\W*\w:", text) is not None
+    return PLATFORM == "win32" and re.match(r"\W*[A-Za-z]:", text) is not None
 
 
 def check_plain_path(path: str) -> None:

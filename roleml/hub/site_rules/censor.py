@@ -25,6 +25,7 @@ from roleml.library.data.common.options import DataOptions
 from roleml.library.floors import headings
 from roleml.messaging.codec import Body, Codec
 from roleml.messaging.envelope import Answer, Envelope, Failure, Kind
+from roleml.shared.posix import has_posix
 
 HIDDEN = "…"
 _REST_IN_LOG = " (the site's own log has the rest)"
@@ -41,17 +42,24 @@ _QUOTED = re.compile(r"""'((?:\\.|[^'\\])*)'|"((?:\\.|[^"\\])*)\"""")
 _WORD = re.compile(r"""[^\s,;:()\[\]{}'"=?!]*[^\s,;:()\[\]{}'"=?!.]""")
 _NUMBER = re.compile(r"-?\d[\d.]*(e[-+]?\d+)?%?")
 _PATH = re.compile(r"(?<![\w.:/…])(?:/[^\s/'\",;:()]+)+/([^\s/'\",;:()]*)")
-#: Folders on Windows often have spaces, so each text before a further separator counts as a folder.
-_WINDOWS_PATH = re.compile(
+#: The folders of a Windows path often have spaces, so any text before a further separator counts as one. The
+#: exception is a file's name with more words and a slash, as in "a.csv has 3/4".
+_WINDOWS_FOLDERS = r"""
+    (?: [^\\/:*?"<>|\n]+ \\+  |  (?! [^\s\\/]*\.\w+['),;]*\s ) [^\\/:*?"<>|\n]+ /+ )*
+"""
+_DRIVE_OR_SHARE = re.compile(
     r"""
-    (?: (?<![\w…]) (?:file:/+ | \\+[?.]\\+)? [A-Za-z]: (?:\\+ | /(?!/))  # a drive
-      | (?<![\w.\\…]) \\+ (?:[?.]\\+)? (?=\w[^\\/:*?"<>|\n]*\\)  # a network share or a root,
-        (?: (?<=\\\\) | (?![nrt]|x[0-9a-f]{2}|u[0-9a-f]{4}) )  # but not an escape in a quoted string
-      | (?<![\w.:/…]) // (?=\w[\w.-]*/)  # a network share with slashes
+    (?: (?<![\w\\…]) (?: file:/+ | \\{2,4}[?.]\\{1,2} )? [A-Za-z]: [\\/]+  # a drive
+      | (?<![\w\\….]) \\{2,4} (?: [?.]\\{1,2} )? (?= \w[\w.$@-]*\\ )  # a network share
+      | (?<![\w/….:]) (?: file:/? )? // (?= \w[\w.-]*/ )  # one with slashes
     )
-    (?: [^\\/:*?"<>|\n]+ [\\/]+ )*
-    """,
+    """
+    + _WINDOWS_FOLDERS,
     re.VERBOSE,
+)
+#: Paths such as ``\data\a.csv`` and ``D:data\a.csv``. On other systems, such texts are escapes or patterns.
+_PARTIAL_WINDOWS_PATH = re.compile(
+    r"""(?<![\w\\….]) (?: [A-Za-z]: | \\ ) (?= \w[^\\/:*?"<>|\n]*\\ )""" + _WINDOWS_FOLDERS, re.VERBOSE
 )
 _RUN_OF_HIDDEN = re.compile(rf"{HIDDEN}(?:[^\w{HIDDEN}]*{HIDDEN})+")
 #: A longer text is cut, since it can only be a dump of values.
@@ -62,7 +70,9 @@ _KEY = 2
 
 def without_paths(text: str) -> str:
     """Return a text with only the last part of each absolute path, in the form of Windows or of POSIX."""
-    text = _WINDOWS_PATH.sub(f"{HIDDEN}/", text)
+    text = _DRIVE_OR_SHARE.sub(f"{HIDDEN}/", text)
+    if not has_posix():
+        text = _PARTIAL_WINDOWS_PATH.sub(f"{HIDDEN}/", text)
     return _PATH.sub(rf"{HIDDEN}/\1", text)
 
 

@@ -168,7 +168,8 @@ def test_the_wrapper_of_a_framework_counts_as_a_reader_of_cells(lenient: bool) -
         "//nas-3/share/jdoe/",
         "\\\\?\\C:\\Users\\jdoe\\",
         "\\\\?\\UNC\\nas-3\\share\\",
-        "\\Users\\jdoe\\",
+        "C://Users//jdoe//",
+        "file://nas-3/share/jdoe/",
         "file:///C:/Users/Jane%20Doe/",
     ],
 )
@@ -185,7 +186,8 @@ def test_only_the_last_part_of_a_windows_path_leaves_the_site(folder: str, form:
     "text",
     [
         "amqps://host/study/a",
-        "s://a/b",
+        r"the pattern '\d+\.\d+' does not match the column a/b",
+        r"bad escape \d at position 3 of \w+",
         "north/trainer: 3/4",
         r"got 'a\nb\tc'",
         r"b'\x00\x01\n'",
@@ -194,3 +196,14 @@ def test_only_the_last_part_of_a_windows_path_leaves_the_site(folder: str, form:
 )
 def test_a_text_without_a_path_stays_as_it_is(text: str) -> None:
     assert module.without_paths(text) == text
+
+
+@pytest.mark.parametrize("path", [r"\Users\jdoe\a.csv", r"\research\Jane Doe\a.csv", r"D:ward\jdoe\a.csv"])
+def test_a_windows_site_hides_a_path_without_a_drive_or_a_root(monkeypatch, path: str) -> None:
+    monkeypatch.setattr(module, "has_posix", lambda: False)
+    assert module.without_paths(f"cannot use {path}: denied") == "cannot use …/a.csv: denied"
+
+
+def test_the_words_after_a_windows_path_stay() -> None:
+    text = "cannot read {}, and 3/4 of the rows at north/trainer are empty"
+    assert module.without_paths(text.format(r"C:\ward\a.csv")) == text.format("…/a.csv")
