@@ -46,7 +46,7 @@ IDLE = 0.05
 #: It doubles for each further job, since the others may only be waiting for a slow program.
 STALLS_OF_DEADLOCK = 20
 #: Without a clock for each thread, any thread of the process may be the busy one. Jobs then also count as
-#: waiting if they were at the same instruction after this many intervals in a row.
+#: waiting if they were at the same instruction after this many intervals in a row, but never as deadlocked.
 UNMOVED_INTERVALS = 20
 _AT_ONCE = -math.inf
 
@@ -70,6 +70,10 @@ class _Worker:
 
 def _processor_clock() -> Callable[[], float]:
     """Return a clock for the processor time of this thread. Some systems only have one for the process."""
+    if sys.platform == "win32":
+        from roleml.shared import win32
+
+        return partial(win32.thread_cpu_s, threading.get_native_id())
     is_native = isinstance(threading.get_ident, BuiltinFunctionType)  # gevent's ids would crash the call
     if is_native and hasattr(time, "pthread_getcpuclockid"):
         return partial(time.clock_gettime, time.pthread_getcpuclockid(threading.get_ident()))
@@ -323,11 +327,11 @@ class ElasticPool:
             is_unmoved = instructions and jobs == jobs_before and instructions == instructions_before
             unmoved = unmoved + 1 if is_unmoved else 0
             instructions_before = instructions
-            is_busy = used_s - used_before_s >= IDLE * interval_s and unmoved < UNMOVED_INTERVALS
-            if jobs != jobs_before or is_busy:
+            uses_cpu = used_s - used_before_s >= IDLE * interval_s
+            if jobs != jobs_before or (uses_cpu and unmoved < UNMOVED_INTERVALS):
                 stalls = 0
             elif not any(is_starved(worker.thread) for worker in workers):
-                stalls += 1
+                stalls = 0 if uses_cpu else stalls + 1  # a long call into C must not lift the memory limit
                 excess = max(len(workers) - (self.memory_limit or len(workers)), 0)
                 if self._make_room(is_deadlock=stalls >= STALLS_OF_DEADLOCK * 2**excess):
                     jobs_before = None

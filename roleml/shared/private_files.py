@@ -5,15 +5,21 @@ As root can on POSIX, the system and the administrators can still read them on W
 
 from __future__ import annotations
 
-import errno
 import logging
 import re
 import stat
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+if sys.platform == "win32":
+    from roleml.shared import win32
 
 logger = logging.getLogger("roleml.files")
 
+#: Windows' codes for "invalid function" and "not supported", from file systems without access lists.
+_NO_ACCESS_LISTS = (1, 50)
 #: The accounts, by their names in SDDL, whose access leaves a file private: the system, the administrators
 #: and their built-in account, and the file's owner and creator.
 _PRIVILEGED = ("SY", "BA", "LA", "OW", "CO")
@@ -29,6 +35,46 @@ def create_private_folder(folder: Path) -> None:
         make_private(folder)
 
 
+def make_private(path: Path) -> None:
+    """Take all rights to a file or folder from other users, if its file system can. Raises OSError."""
+    if sys.platform == "win32":
+        inheritance = "OICI" if path.is_dir() else ""  # by the files and folders that it gets later
+        entries = [f"(A;{inheritance};FA;;;{account})" for account in (win32.user_sid(), "SY", "BA")]
+        with _using_access_list(path):
+            win32.write_access_list(str(path), f"D:P{''.join(entries)}")
+        warn_if_exposed_on_windows(path)
+    else:
+        path.chmod(0o700 if path.is_dir() else 0o600)
+
+
+def is_private(path: Path) -> bool:
+    """Return True if other users have no rights to a file or folder. Raises OSError."""
+    if sys.platform == "win32":
+        access_list = ""
+        with _using_access_list(path):
+            access_list = win32.read_access_list(str(path))
+        return not access_list_admits_others(access_list, win32.user_sid())
+    else:
+        return not stat.S_IMODE(path.stat().st_mode) & 0o077
+
+
+def warn_if_exposed_on_windows(path: Path) -> None:
+    """Warn if other users can read a secret. On Windows, a restored copy gets the rights of its new place."""
+    if sys.platform == "win32" and not is_private(path):
+        logger.warning("other users can read %s: %s", path, advice_to_make_private(path))
+
+
+def advice_to_make_private(path: Path) -> str:
+    """Return the steps with which a user makes a file or folder private."""
+    if sys.platform == "win32":
+        rights = "(OI)(CI)F" if path.is_dir() else "F"
+        reset = f'icacls "{path}" /reset' + (" /t" if path.is_dir() else "")
+        restrict = f'icacls "{path}" /inheritance:r /grant "*{win32.user_sid()}:{rights}"'
+        return f"on a drive with NTFS, run {reset}, and then {restrict}"
+    else:
+        return f"chmod {700 if path.is_dir() else 600} {path}"
+
+
 def access_list_admits_others(access_list: str, user: str) -> bool:
     """Return True if an access list in SDDL gives rights to an ordinary account apart from the SID `user`."""
     if "D:" not in access_list or "NO_ACCESS_CONTROL" in access_list:
@@ -40,105 +86,12 @@ def access_list_admits_others(access_list: str, user: str) -> bool:
     return False
 
 
-if sys.platform != "win32":
-
-    def make_private(path: Path) -> None:
-        """Take all rights to a file or folder from other users. Raises OSError."""
-        path.chmod(0o700 if path.is_dir() else 0o600)
-
-    def is_private(path: Path) -> bool:
-        """Return True if other users have no rights to a file or folder. Raises OSError."""
-        return not stat.S_IMODE(path.stat().st_mode) & 0o077
-
-    def advice_to_make_private(file: Path) -> str:
-        """Return the step with which a user makes a file private."""
-        return f"chmod 600 {file}"
-
-else:
-    import ctypes
-    from ctypes import wintypes
-    from functools import cache
-
-    _security = ctypes.WinDLL("advapi32", use_last_error=True)
-    _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
-    _SDDL_REVISION_1 = 1
-    _DACL_SECURITY_INFORMATION = 4
-    _TOKEN_QUERY = 8
-    _TOKEN_USER = 1
-    _CURRENT_PROCESS = wintypes.HANDLE(-1)
-    #: An access list has at most 64 KiB.
-    _MOST_DESCRIPTOR_BYTES = 1 << 17
-    #: ERROR_INVALID_FUNCTION and ERROR_NOT_SUPPORTED, from file systems without access lists, such as FAT.
-    _NO_ACCESS_LISTS = (1, 50)
-
-    def make_private(path: Path) -> None:
-        """Take all rights to a file, or to a folder and its future files, from other users.
-
-        Warns if the file system has no access lists. Raises OSError.
-        """
-        inheritance = "OICI" if path.is_dir() else ""
-        entries = "".join(f"(A;{inheritance};FA;;;{account})" for account in (_user(), "SY", "BA"))
-        descriptor = wintypes.LPVOID()
-        _require(
-            _security.ConvertStringSecurityDescriptorToSecurityDescriptorW(
-                f"D:P{entries}", _SDDL_REVISION_1, ctypes.byref(descriptor), None
-            )
-        )
-        try:
-            is_set = _security.SetFileSecurityW(str(path), _DACL_SECURITY_INFORMATION, descriptor)
-            _require(is_set or ctypes.get_last_error() in _NO_ACCESS_LISTS, path)
-        finally:
-            _kernel.LocalFree(descriptor)
-        if not is_private(path):
-            logger.warning("other users can read the secrets in %s: use a drive with NTFS", path.parent)
-
-    def is_private(path: Path) -> bool:
-        """Return True if other users have no rights to a file or folder. Raises OSError."""
-        descriptor = ctypes.create_string_buffer(_MOST_DESCRIPTOR_BYTES)
-        is_read = _security.GetFileSecurityW(
-            str(path), _DACL_SECURITY_INFORMATION, descriptor, len(descriptor), ctypes.byref(wintypes.DWORD())
-        )
-        if not is_read and ctypes.get_last_error() in _NO_ACCESS_LISTS:
-            return False
-        _require(is_read, path)
-        text = wintypes.LPWSTR()
-        _require(
-            _security.ConvertSecurityDescriptorToStringSecurityDescriptorW(
-                descriptor, _SDDL_REVISION_1, _DACL_SECURITY_INFORMATION, ctypes.byref(text), None
-            )
-        )
-        return not access_list_admits_others(_take_text(text), _user())
-
-    def advice_to_make_private(file: Path) -> str:
-        """Return the step with which a user makes a file private."""
-        return f'run icacls "{file}" /reset, and then icacls "{file}" /inheritance:r /grant "*{_user()}:F"'
-
-    @cache
-    def _user() -> str:
-        """Return the security identifier (SID) of this process's user."""
-        token = wintypes.HANDLE()
-        _require(_security.OpenProcessToken(_CURRENT_PROCESS, _TOKEN_QUERY, ctypes.byref(token)))
-        user = (wintypes.LPVOID * 32)()  # a TOKEN_USER, which begins with a pointer to the SID behind it
-        try:
-            _require(
-                _security.GetTokenInformation(
-                    token, _TOKEN_USER, user, ctypes.sizeof(user), ctypes.byref(wintypes.DWORD())
-                )
-            )
-        finally:
-            _kernel.CloseHandle(token)
-        text = wintypes.LPWSTR()
-        _require(_security.ConvertSidToStringSidW(wintypes.LPVOID(user[0]), ctypes.byref(text)))
-        return _take_text(text)
-
-    def _take_text(allocated: wintypes.LPWSTR) -> str:
-        """Return a string that Windows has allocated, and free its memory."""
-        text = allocated.value or ""
-        _kernel.LocalFree(allocated)
-        return text
-
-    def _require(succeeded: int, path: Path | None = None) -> None:
-        """Raise the error of the last call into Windows, unless that call has succeeded."""
-        if not succeeded:
-            code = ctypes.get_last_error()
-            raise OSError(errno.EINVAL, ctypes.FormatError(code), path and str(path), code)
+@contextmanager
+def _using_access_list(path: Path) -> Iterator[None]:
+    """End a block quietly if the file system has no access lists. Other errors get the name of the path."""
+    try:
+        yield
+    except OSError as error:
+        if getattr(error, "winerror", None) not in _NO_ACCESS_LISTS:
+            error.filename = str(path)
+            raise

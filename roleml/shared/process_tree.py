@@ -86,6 +86,14 @@ def end_processes(pids: Collection[int], timeout_s: float) -> None:
             time.sleep(_POLL_S)
 
 
+def end_descendants_with_this_process() -> None:
+    """On Windows, let the system kill all later descendants when this process ends in any way."""
+    if sys.platform == "win32":
+        from roleml.shared import win32
+
+        win32.JobObject(ends_with_owner=True).add(os.getpid())
+
+
 def kill_group(leader: int) -> None:
     """Kill the process group that a process leads, if it still has members. Windows has no such groups."""
     with suppress(ProcessLookupError, PermissionError):

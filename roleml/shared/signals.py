@@ -30,13 +30,21 @@ def signal_name(exit_code: int) -> str:
 
 
 def signal_main_thread(number: int) -> None:
-    """Send a signal to this process, from any thread."""
+    """Send a signal to the main thread, from any native thread."""
     if sys.platform == "win32":
         if signal.getsignal(number) is signal.SIG_DFL:  # Windows would exit with 3, which means `NO_BROKER`
             os._exit(-number)
         signal.raise_signal(number)
     else:
         signal.pthread_kill(threading.main_thread().ident or 0, number)
+
+
+def signal_own_process(number: int) -> None:
+    """Send a signal to this process, as another process would."""
+    if sys.platform == "win32":
+        signal_main_thread(number)
+    else:
+        os.kill(os.getpid(), number)
 
 
 def receive_parent_signals() -> None:

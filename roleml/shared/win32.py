@@ -7,6 +7,7 @@ import errno
 import os
 import sys
 from ctypes import wintypes
+from functools import cache
 from typing import Any
 
 assert sys.platform == "win32"
@@ -14,17 +15,18 @@ assert sys.platform == "win32"
 import msvcrt  # noqa: E402  # type checkers for other systems stop at the assertion
 
 _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
+_security = ctypes.WinDLL("advapi32", use_last_error=True)
 
 
-def _function(name: str, result: Any, *arguments: Any) -> Any:
-    """Return a function of kernel32, which raises OSError if its result is zero."""
+def _function(name: str, result: Any, *arguments: Any, library: ctypes.CDLL = _kernel) -> Any:
+    """Return a function of Windows, which raises OSError if its result is zero."""
 
     def check(value: int | None, *_: object) -> int:
         if not value:
             raise ctypes.WinError(ctypes.get_last_error())
         return value
 
-    function = _kernel[name]
+    function = library[name]
     function.restype = result
     function.argtypes = arguments
     function.errcheck = check
@@ -177,3 +179,92 @@ class JobObject:
 
     def close(self) -> None:
         close_handle(self._handle)
+
+
+# threads
+
+_OpenThread = _function("OpenThread", wintypes.HANDLE, wintypes.DWORD, wintypes.BOOL, wintypes.DWORD)
+_GetThreadTimes = _function("GetThreadTimes", wintypes.BOOL, wintypes.HANDLE, *[wintypes.LPVOID] * 4)
+_THREAD_QUERY_LIMITED_INFORMATION = 0x0800
+_TICKS_PER_S = 10_000_000
+
+
+def thread_cpu_s(native_id: int) -> float:
+    """Return the CPU time of a running thread."""
+    created, ended, in_kernel, in_program = (ctypes.c_uint64() for _ in range(4))
+    thread = _OpenThread(_THREAD_QUERY_LIMITED_INFORMATION, False, native_id)
+    try:
+        _GetThreadTimes(thread, *map(ctypes.byref, (created, ended, in_kernel, in_program)))
+    finally:
+        close_handle(thread)
+    return (in_kernel.value + in_program.value) / _TICKS_PER_S
+
+
+# access lists, as texts in the Security Descriptor Definition Language (SDDL)
+
+
+def _security_function(name: str, *arguments: Any) -> Any:
+    return _function(name, wintypes.BOOL, *arguments, library=_security)
+
+
+_DWORD, _POINTER, _TEXT = wintypes.DWORD, wintypes.LPVOID, wintypes.LPCWSTR
+_DescriptorFromText = _security_function(
+    "ConvertStringSecurityDescriptorToSecurityDescriptorW", _TEXT, _DWORD, _POINTER, _POINTER
+)
+_DescriptorToText = _security_function(
+    "ConvertSecurityDescriptorToStringSecurityDescriptorW", _POINTER, _DWORD, _DWORD, _POINTER, _POINTER
+)
+_SetFileSecurity = _security_function("SetFileSecurityW", _TEXT, _DWORD, _POINTER)
+_GetFileSecurity = _security_function("GetFileSecurityW", _TEXT, _DWORD, _POINTER, _DWORD, _POINTER)
+_OpenProcessToken = _security_function("OpenProcessToken", wintypes.HANDLE, _DWORD, _POINTER)
+_GetTokenInformation = _security_function(
+    "GetTokenInformation", wintypes.HANDLE, ctypes.c_int, _POINTER, _DWORD, _POINTER
+)
+_SidToText = _security_function("ConvertSidToStringSidW", _POINTER, _POINTER)
+_SDDL_REVISION_1 = 1
+_DACL_SECURITY_INFORMATION = 4
+_TOKEN_QUERY = 8
+_TOKEN_USER = 1
+#: An access list has at most 64 KiB.
+_MOST_DESCRIPTOR_BYTES = 1 << 17
+
+
+def read_access_list(path: str) -> str:
+    """Return the access list of a file or folder."""
+    descriptor = ctypes.create_string_buffer(_MOST_DESCRIPTOR_BYTES)
+    _GetFileSecurity(path, _DACL_SECURITY_INFORMATION, descriptor, len(descriptor), ctypes.byref(_DWORD()))
+    text = wintypes.LPWSTR()
+    _DescriptorToText(descriptor, _SDDL_REVISION_1, _DACL_SECURITY_INFORMATION, ctypes.byref(text), None)
+    return _take_text(text)
+
+
+def write_access_list(path: str, access_list: str) -> None:
+    """Replace the access list of a file or folder. The files that a folder already has keep their lists."""
+    descriptor = _POINTER()
+    _DescriptorFromText(access_list, _SDDL_REVISION_1, ctypes.byref(descriptor), None)
+    try:
+        _SetFileSecurity(path, _DACL_SECURITY_INFORMATION, descriptor)
+    finally:
+        _kernel.LocalFree(descriptor)
+
+
+@cache
+def user_sid() -> str:
+    """Return the security identifier (SID) of this process's user."""
+    token = wintypes.HANDLE()
+    _OpenProcessToken(_THIS_PROCESS, _TOKEN_QUERY, ctypes.byref(token))
+    user = (_POINTER * 32)()  # a TOKEN_USER, which begins with a pointer to the SID behind it
+    try:
+        _GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), ctypes.byref(_DWORD()))
+    finally:
+        close_handle(token)
+    text = wintypes.LPWSTR()
+    _SidToText(user[0], ctypes.byref(text))
+    return _take_text(text)
+
+
+def _take_text(allocated: wintypes.LPWSTR) -> str:
+    """Return a string that Windows has allocated, and free its memory."""
+    text = allocated.value or ""
+    _kernel.LocalFree(allocated)
+    return text

@@ -215,6 +215,7 @@ def busy_process(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """The only clock of a system without one for each thread, while some thread computes all the time."""
     clock = Mock(side_effect=time.monotonic)
     monkeypatch.setattr(executors, "time", SimpleNamespace(process_time=clock, sleep=time.sleep))
+    monkeypatch.setattr(executors, "_processor_clock", lambda: clock)
     monkeypatch.setattr(executors, "is_starved", lambda _: False)
     return clock
 
@@ -236,6 +237,20 @@ def test_without_clocks_for_threads_a_job_that_moves_on_counts_as_computing(
     tested.compute(done.set)
     wait_until(lambda: busy_process.call_count > 2 * executors.UNMOVED_INTERVALS)
     assert tested.limit == 1
+    go_on.set()
+    assert done.wait(DEADLINE_S)
+
+
+def test_without_clocks_for_threads_a_long_call_does_not_lift_the_memory_limit(busy_process: Mock) -> None:
+    tested = ElasticPool(limit=1, grow_after_s=0.001)
+    tested.memory_limit = 1
+    begun, go_on, done = threading.Event(), threading.Event(), threading.Event()
+    tested.compute(lambda: (begun.set(), go_on.wait(DEADLINE_S)))
+    assert begun.wait(DEADLINE_S)
+    tested.compute(done.set)
+    intervals = 2 * (executors.UNMOVED_INTERVALS + executors.STALLS_OF_DEADLOCK)
+    wait_until(lambda: done.is_set() or busy_process.call_count > intervals)
+    assert not done.is_set()
     go_on.set()
     assert done.wait(DEADLINE_S)
 

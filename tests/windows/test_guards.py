@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import stat
 
+from tests.actors import wait_until
+
 KEYS = """
 from pathlib import Path
 
@@ -16,6 +18,23 @@ Path("shared.key").write_text("f" * 32)
 load_key("shared.key")
 make_private(Path("shared.key"))
 load_key("shared.key")
+"""
+
+OPEN_KEYS = """
+from roleml.hub.site_rules.keyring import Keyring
+from roleml.hub.site_rules.settings import DeviceSettings
+
+Keyring().open(DeviceSettings(name="north", folder="site", sites=["north", "south"]))
+"""
+
+TRIAL = """
+import os, subprocess, sys
+
+from roleml.shared.process_tree import end_descendants_with_this_process
+
+end_descendants_with_this_process()
+subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3600)"])
+os._exit(7)
 """
 
 NAMES = """
@@ -48,6 +67,22 @@ def test_other_users_get_no_access_to_a_key(windows):
     assert "chmod" not in text
     for name in ("keys", "keys/north.key", "shared.key"):  # Wine turns an access list into a mode
         assert not (windows.folder / name).stat().st_mode & stat.S_IRWXO
+
+
+def test_a_site_warns_of_a_restored_key_that_others_can_read(windows):
+    code, text = windows.run("-c", OPEN_KEYS)
+    assert code == 0, text
+    assert "other users can read" not in text
+    (windows.folder / "site/keys/north.key").chmod(0o644)
+    code, text = windows.run("-c", OPEN_KEYS)
+    assert code == 0, text
+    assert "north.key: on a drive with NTFS, run icacls" in text
+
+
+def test_the_descendants_of_a_trial_end_with_it(windows):
+    code, text = windows.run("-c", TRIAL)
+    assert code == 7, text
+    wait_until(lambda: not windows.processes())
 
 
 def test_each_accepted_name_becomes_a_separate_file_with_that_name(windows):

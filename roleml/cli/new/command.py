@@ -9,6 +9,8 @@ from typing import Any
 
 from roleml.cli.new.project import KINDS, create
 from roleml.shared.extras import install_command
+from roleml.shared.posix import has_posix
+from roleml.shared.shell import quote_word
 
 DESCRIPTION = """\
 Create a small application in a new folder: code, a configuration, a test and a README. It runs as it is, and
@@ -39,5 +41,7 @@ def run(arguments: argparse.Namespace) -> int:
     print()
     if lacking := [extra for extra, module in _NEEDED.get(arguments.kind, ()) if find_spec(module) is None]:
         print(f"install:  {install_command(*lacking)}")
-    print(f"run it:   cd {folder} && roleml simulate config.yaml\nlearn:    {folder / 'README.md'}")
+    then = " &&" if has_posix() else "\n         "  # Windows PowerShell has no such operator
+    print(f"run it:   cd {quote_word(str(folder))}{then} roleml simulate config.yaml")
+    print(f"learn:    {folder / 'README.md'}")
     return 0

@@ -40,7 +40,7 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.messaging.transport import Presence
 from roleml.shared.interruptions import StopSignals
 from roleml.shared.posix import has_posix, require_posix
-from roleml.shared.private_files import create_private_folder
+from roleml.shared.private_files import create_private_folder, warn_if_exposed_on_windows
 from roleml.shared.process_tree import require_process_table
 from roleml.shared.system_errors import require_writable
 from roleml.shared.usage import CommandError
@@ -209,6 +209,7 @@ def stand_by(
     if ready_file is not None:
         prepare_ready_file(ready_file)
     configure_logging(name)
+    warn_if_exposed_on_windows(folder)
     record = None if name == HUB else SiteRecord(folder)
     settings_file = str(file.absolute()) if file else ""
     login_files = list(filter(None, [settings_file, *BrokerURL.parse(url, name).login_files]))

@@ -30,6 +30,7 @@ from roleml.library.external_validation.roles import ModelTester
 from roleml.library.floors import pay_with
 from roleml.library.script_clients.loop import ONE_BATCH
 from roleml.library.script_clients.roles import ScriptTrainer
+from roleml.shared.process_tree import end_descendants_with_this_process
 from roleml.shared.usage import CommandError
 
 
@@ -100,6 +101,7 @@ def _format_metrics(metrics: Mapping[str, Any]) -> str:
 
 def main(folder: Path) -> NoReturn:
     """Make the trial, print its outcome, and end the process without waiting for its threads."""
+    end_descendants_with_this_process()  # else one that keeps the output open would block the owner's command
     code = FAILED
     try:
         try_job(folder)

@@ -22,6 +22,7 @@ from roleml.hub.common.signatures import require_cryptography
 from roleml.hub.site_rules.settings import OWN_KEYS, DeviceSettings
 from roleml.library.secure import KEYS
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.private_files import warn_if_exposed_on_windows
 from roleml.shared.replacing import replace_text
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
@@ -236,6 +237,7 @@ class Keyring:
             raise CommandError(
                 f"the keys in {folder} are damaged; restore that folder, or delete it to make a new key"
             ) from error
+        warn_if_exposed_on_windows(folder / f"{name}.key")
         self._accepted = {each: key.hex() for each, key in read_public(folder).items()}
         met = (folder / _MET).read_text(encoding="utf-8").split() if (folder / _MET).exists() else []
         self._met = {*met, *self._accepted}

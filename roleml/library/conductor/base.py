@@ -27,7 +27,7 @@ from roleml.shared.added import Added
 from roleml.shared.cli import CommandLineError, RuntimeCLI
 from roleml.shared.interfaces import Runnable
 from roleml.shared.printable import encodable, printable
-from roleml.shared.signals import signal_main_thread
+from roleml.shared.signals import signal_own_process
 
 #: The relationship that lists the native roles of all actors that the Conductor has deployed to.
 DEPLOYED = "deployed"
@@ -264,4 +264,4 @@ class Conductor(Role, Runnable):
         if self._base is not None:
             failed = self.cli.ends_at_failure and self.cli.failure is not None
             self._base.exit_code = 1 if failed else 0
-        signal_main_thread(signal.SIGINT)
+        signal_own_process(signal.SIGINT)

@@ -13,6 +13,7 @@ from roleml.library.models.turns import FIRST_WORKER_VARIABLE
 from roleml.runs.folder import CONFIG, LOG
 from roleml.shared.children import Child, Children
 from roleml.shared.interruptions import StopSignals
+from roleml.shared.posix import has_posix
 from roleml.shared.process_tree import descendants, end_processes
 from roleml.simulation.actors.task_limit import cores
 from roleml.simulation.sweep.plan import PlannedRun
@@ -71,6 +72,7 @@ def carried_out(
     verdicts: dict[Child, str] = {}
     #: the processes below each launcher that was told to stop; a shell script would leave them running
     launched: dict[Child, set[int]] = {}
+    leaves_orphans = bool(launcher) and has_posix()  # on Windows, a child takes its descendants with it
     gpus_per_run = 1 if launcher else max(_most_workers(runs), _gpus_of(runs) // jobs)
     #: the place of each run among the `jobs`, which decides its GPUs
     places: dict[Child, int] = {}
@@ -99,11 +101,11 @@ def carried_out(
                     verdict = early.verdict(run)
                     if verdict:
                         verdicts[child] = verdict
-                        if launcher:
+                        if leaves_orphans:
                             launched[child] = descendants([child.pid])
                         child.send_signal(signal.SIGTERM)
     finally:
-        remaining = descendants([child.pid for child in children.running if launcher])
+        remaining = descendants([child.pid for child in children.running if leaves_orphans])
         try:
             children.stop(STOP_TIMEOUT_S)
         finally:

@@ -301,7 +301,7 @@ def test_the_end_of_the_input_stops_the_actor(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     signals: list[Any] = []
-    monkeypatch.setattr("roleml.library.conductor.base.signal_main_thread", signals.append)
+    monkeypatch.setattr("roleml.library.conductor.base.signal_own_process", signals.append)
     conductor = Conductor()
     conductor.cli.lines = ()
     conductor.cli.run()
