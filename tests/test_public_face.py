@@ -141,6 +141,7 @@ EXCEPTIONS = {
     "docs/deploy/processes.md": r"roleml\.service",
     "docs/reference/upgrading.md": r"roleml\.scripts\.runner\..*",
     "docs/reference/files.md": r"roleml\.core\.builders\.keys",
+    "docs/reference/protocol.md": r"roleml\.co(re\.role\.types)?",  # a name on the wire, and its first bytes
     "examples/tutorial/fedavg.py": r".*\.(TaskResultCollector|DictKeyValueMerger)",
     "examples/tutorial/fedavg.ipynb": r".*\.(TaskResultCollector|DictKeyValueMerger)",
 }
