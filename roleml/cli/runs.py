@@ -11,6 +11,7 @@ from roleml.cli.hub import owner
 from roleml.cli.hub.submitted import list_runs
 from roleml.cli.hub.user import add_login, say
 from roleml.hosting.foreground import telling
+from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 
 DESCRIPTION = """\
@@ -70,7 +71,7 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         print(table(runs) if runs else "there are no runs yet; 'roleml simulate CONFIG' records one")
         for file in devices:
-            say(f"the runs of a site: roleml runs {file.parent}")
+            say(f"the runs of a site: roleml runs {quote_path(file.parent)}")
     return 0
 
 

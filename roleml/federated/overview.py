@@ -496,7 +496,7 @@ class Overview:
         if folder.startswith(os.pardir):
             folder = str(outcome.run.folder)
         yield "report", os.path.join(folder, PAGE)
-        model_path = str(self._model.file).replace("$run", folder)
+        model_path = str(self._model.file).replace("$run/", f"$run{os.sep}").replace("$run", folder)
         yield "model", model_path
         clients = list(stored_clients(outcome.run.folder, self.experiment.notes.clients))
         if clients:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Iterable
@@ -23,6 +24,11 @@ def quote_word(word: str) -> str:
     # A program takes the backslashes before a quote for escapes. cmd.exe knows no single quotes.
     escaped = re.sub(r'(\\+)(?="|\Z)', r"\1\1", word)
     return _in_double_quotes(escaped)
+
+
+def quote_path(path: str | os.PathLike[str]) -> str:
+    """Return a path as one argument of a command."""
+    return quote_word(os.fspath(path))
 
 
 def join_words(words: Iterable[str]) -> str:

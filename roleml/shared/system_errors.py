@@ -9,6 +9,7 @@ import tempfile
 from pathlib import Path
 
 from roleml.shared.files_in_use import is_in_use_error
+from roleml.shared.posix import has_posix
 
 _ADVICE: dict[int | None, str] = {
     errno.EMFILE: "raise the limit with 'ulimit -n', or run fewer actors",
@@ -36,6 +37,9 @@ def explain(error: OSError) -> str:
         text, advice = f"cannot use {error.filename}: {text}", _ADVICE_FOR_PATHS
     if error.filename is not None and is_in_use_error(error):
         return f"{text}; close any program that has it open, or choose another path"
+    if error.filename is not None and error.errno == errno.EACCES and not has_posix():
+        # `open` does not tell a file in use from one without access
+        return f"{text}; close any program that has it open, {advice[error.errno]}"
     return f"{text}; {advice[error.errno]}" if error.errno in advice else text
 
 

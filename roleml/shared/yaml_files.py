@@ -71,6 +71,7 @@ _REMEDIES = {
     "unexpected end of stream": "close the quote or bracket that was opened above",
     "expected ',' or": "close the bracket, or put a comma between its items",
     "found unknown escape": "use single quotes, in which a backslash is an ordinary character",
+    "expected escape sequence": "use single quotes, in which a backslash is an ordinary character",
     "that cannot start any token": "put the text in quotes",
     "expected a single document": "keep one document per file: remove the line '---'",
     "unhashable key": "put a key that contains braces or brackets in quotes",

@@ -341,6 +341,7 @@ BROKEN = {
     "a: !!python/object:os.system {}\n": (1, 4, "remove the tag"),
     "a: !other x\n": (1, 4, "remove the tag"),
     'a: "C:\\dir"\n': (1, 8, "single quotes"),
+    'a: "C:\\Users"\n': (1, 9, "single quotes"),
     "a: @x\n": (1, 4, "in quotes"),
     "a: 1\n---\nb: 2\n": (2, 1, "one document per file"),
     "{[a]: 1}\n": (1, 2, "in quotes"),

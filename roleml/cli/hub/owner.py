@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from roleml.cli.hub.user import print_listing, say
 from roleml.shared.printable import printable
+from roleml.shared.shell import quote_path
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
 
@@ -126,7 +127,7 @@ def list_site_runs(record: SiteRecord, *, as_json: bool, in_full: bool = False) 
         )
         say(
             change.describe_removal() if change.only_removes else advice,
-            f"roleml runs {record.folder} --accept-keys {change.fingerprint}",
+            f"roleml runs {quote_path(record.folder)} --accept-keys {change.fingerprint}",
         )
     return _print_warnings(record.faults())
 
@@ -135,24 +136,25 @@ def _print_next_steps(record: SiteRecord, run: SiteRun) -> None:
     """Print the commands with which the owner decides about a run, if it waits."""
     if run.state != "waiting":
         return
-    decline = f"no:  roleml stop {run.number} --device {record.folder}"
+    folder = quote_path(record.folder)
+    decline = f"no:  roleml stop {run.number} --device {folder}"
     if run.use is not None and run.needs_trust:
         say(
             f"run {run.id} waits for your trust. Its code would get {run.use.rights}, so read it",
-            f"yes: roleml runs {record.folder} --trust {run.use.code_digest}",
+            f"yes: roleml runs {folder} --trust {run.use.code_digest}",
             decline,
         )
     elif run.use is not None and run.use.only_delivers:
         say(
             f"the model of run {run.id} waits for your decision",
-            f"yes: roleml runs {record.folder} --approve {run.id}",
+            f"yes: roleml runs {folder} --approve {run.id}",
             decline,
         )
     else:
         say(
             f"run {run.id} waits for your decision",
-            f"try: roleml runs {record.folder} --try {run.id}",
-            f"yes: roleml runs {record.folder} --approve {run.id}",
+            f"try: roleml runs {folder} --try {run.id}",
+            f"yes: roleml runs {folder} --approve {run.id}",
             decline,
         )
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from roleml.cli.hub.user import connected, say
 from roleml.cli.launch import broker_url
+from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ def overview_for(invitation: str, name: str | None) -> Overview:
             if not admission["is_admitted"]:
                 raise
         site = owner_of(client.profile.name)
-    say(f"a site sees only itself; for its runs and approvals: roleml runs {invitation}")
+    say(f"a site sees only itself; for its runs and approvals: roleml runs {quote_path(invitation)}")
     if "devices" not in admission:
         view = DeviceView(site, "admitted", "the hub needs RoleML 1.0.0 to tell more")
         return Overview(site, devices=[view])

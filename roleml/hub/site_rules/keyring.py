@@ -24,6 +24,7 @@ from roleml.library.secure import KEYS
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.private_files import warn_if_exposed_on_windows
 from roleml.shared.replacing import replace_text
+from roleml.shared.shell import quote_path
 from roleml.shared.units import some_of
 from roleml.shared.usage import CommandError
 
@@ -115,7 +116,7 @@ class KeysInUse:
         lines += self.describe_trust()
         if self.needs_confirmation:
             # Only a change that waits for consent has a complete command, so the two cannot be confused.
-            command = f"roleml runs {device_folder} --accept-keys FINGERPRINT"
+            command = f"roleml runs {quote_path(device_folder)} --accept-keys FINGERPRINT"
             lines.append(f"To confirm it, enter the fingerprint that they tell you: {command}")
         return lines
 
@@ -342,7 +343,8 @@ class Keyring:
             )
             if change.only_removes:
                 advice = change.describe_removal()
-            text = f"{advice} roleml runs {settings.own_folder} --accept-keys {change.fingerprint}"
+            folder = quote_path(settings.own_folder)
+            text = f"{advice} roleml runs {folder} --accept-keys {change.fingerprint}"
             if text != self._last_logged:
                 replace_text(self._folder / _CHANGE, json.dumps(asdict(change)))
             self._warn_if_new(text)

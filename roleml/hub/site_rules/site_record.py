@@ -30,6 +30,7 @@ from roleml.hub.site_rules.run_files import has_run_files, results_folder, submi
 from roleml.hub.site_rules.tracebacks import ERROR_LOG
 from roleml.runs.folder import SITE_RECORD
 from roleml.shared.files_in_use import delete_file
+from roleml.shared.shell import quote_path
 from roleml.shared.usage import CommandError
 from roleml.shared.yaml_files import YAMLError, save_yaml
 
@@ -211,7 +212,8 @@ class SiteRecord(Record):
             if run.id == id:
                 return run
         raise CommandError(
-            f"the record in {self.folder} has no run {id}; 'roleml runs {self.folder}' lists its runs"
+            f"the record in {self.folder} has no run {id}; "
+            f"'roleml runs {quote_path(self.folder)}' lists its runs"
         )
 
     def approve(self, id: str) -> SiteRun:
@@ -229,7 +231,8 @@ class SiteRecord(Record):
         if run.use is not None and run.needs_trust:
             raise CommandError(
                 f"run {run.id} has code that you have not trusted, and that would get {run.use.rights}. "
-                f"Read it in {self.files_of(run)}. To trust it: roleml runs {self.folder} --trust "
+                f"Read it in {self.files_of(run)}. "
+                f"To trust it: roleml runs {quote_path(self.folder)} --trust "
                 f"{run.use.code_digest}"
             )
 
@@ -354,7 +357,7 @@ class SiteRecord(Record):
         ):
             run_id = self._add_event_with_files("asked", run, submission, use)
             text = "run %s of %s waits for your approval; to read what it does: roleml runs %s"
-            logger.warning(text, run_id, run.owner, self.folder)
+            logger.warning(text, run_id, run.owner, quote_path(self.folder))
         elif use.other_sites not in (None, run.use.other_sites):
             self._add_event("sites", run, use=replace(run.use, other_sites=use.other_sites))
 

@@ -24,6 +24,7 @@ from roleml.hub.site_rules.description import describe_site
 from roleml.hub.site_rules.settings import DeviceSettings, read_settings
 from roleml.hub.site_rules.site_record import SiteRecord
 from roleml.hub.ui.servers import OwnerPageServer
+from roleml.shared.shell import split_command
 from tests.hub.sites import network_run, statistics, trees, write_tables
 from tests.hub.test_commands import ask
 from tests.proxy import serving
@@ -258,3 +259,14 @@ def test_the_list_has_the_open_and_the_recent_runs(
     for flags, numbers in (([], ["1", "3"]), (["--all"], ["1", "2", "3"])):
         assert main(["runs", "north", *flags]) == 0
         assert re.findall(r"(?m)^(\d+) +alice", capsys.readouterr().out) == numbers
+
+
+def test_the_suggested_commands_work_for_a_folder_with_a_space(capsys: pytest.CaptureFixture[str]) -> None:
+    site = Site(approve=True)
+    site.offer(trees(rounds=12), "north south west")
+    Path("north").rename("Jane's site")
+    main(["runs", "Jane's site"])
+    commands = dict(re.findall(r"(try|yes|no): +roleml (.*)", "".join(capsys.readouterr())))
+    assert all("Jane's site" in split_command(commands[answer]) for answer in ("try", "yes", "no"))
+    assert main(split_command(commands["yes"])) == 0
+    assert SiteRecord(Path("Jane's site")).find("1").state != "waiting"
