@@ -39,7 +39,7 @@ from roleml.messaging.rabbitmq.url import BrokerURL
 from roleml.monitoring.problems import certificate_warnings
 from roleml.shared.files_in_use import delete_file
 from roleml.shared.printable import printable
-from roleml.shared.shell import quote_word
+from roleml.shared.shell import quote_path
 from roleml.shared.units import counted, some_of
 from roleml.shared.usage import CommandError
 
@@ -122,7 +122,7 @@ def update_study(arguments: argparse.Namespace) -> None:
     write_hub_file(file, _hub_keys(file, members, broker) | hub_login)
 
     if changed_at_hub:
-        command = f"roleml hub {quote_word(str(file))}"
+        command = f"roleml hub {quote_path(file)}"
         steps.insert(0, ("on this machine", f"restart '{command}'" if before.password else command))
     steps += [
         _new_login_step(names, keys, are_sites=sites) for (sites, keys), names in holders_by_keys.items()
@@ -185,7 +185,7 @@ def _steps_about_users(folder: Path, before: HubSettings, members: Membership) -
         )
         steps.append(("on each site", text))
     for user in (name for name in members.rotated if is_person(before, name)):
-        login = f"--broker {quote_word(str(folder / f'{user}{SUFFIX}'))}"
+        login = f"--broker {quote_path(folder / f'{user}{SUFFIX}')}"
         runs = open_runs_of(before, user)
         if runs is None:
             text = f"the open runs of {user} go on, also those of a thief; to see them: roleml runs {login}"

@@ -10,7 +10,7 @@ from typing import Any
 from roleml.cli.new.project import KINDS, create
 from roleml.shared.extras import install_command
 from roleml.shared.posix import has_posix
-from roleml.shared.shell import quote_word
+from roleml.shared.shell import quote_path
 
 DESCRIPTION = """\
 Create a small application in a new folder: code, a configuration, a test and a README. It runs as it is, and
@@ -42,6 +42,6 @@ def run(arguments: argparse.Namespace) -> int:
     if lacking := [extra for extra, module in _NEEDED.get(arguments.kind, ()) if find_spec(module) is None]:
         print(f"install:  {install_command(*lacking)}")
     then = " &&" if has_posix() else "\n         "  # Windows PowerShell has no such operator
-    print(f"run it:   cd {quote_word(str(folder))}{then} roleml simulate config.yaml")
+    print(f"run it:   cd {quote_path(folder)}{then} roleml simulate config.yaml")
     print(f"learn:    {folder / 'README.md'}")
     return 0
