@@ -56,7 +56,7 @@ def available_bytes() -> float:
 
 
 def cpu_quota() -> float:
-    """Return the processor time that this process's container or job may use, in cores, or else infinity."""
+    """Return the CPU time that this process's container or job may use, in cores, or else infinity."""
     limits = [_read_kernel_file(folder / "cpu.max") for folder in _cgroup_folders("")]
     for folder in _cgroup_folders("cpu"):  # the first version of control groups has two files
         files = [folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us"]
