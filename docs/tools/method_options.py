@@ -32,7 +32,7 @@ HEAD = """\
 This page lists the methods that you can choose by name, with their options. Other pages have the options of
 [architectures](options.md#architectures), of
 [the division among clients](options.md#dividing-the-data-among-clients), of
-[the selection of clients](training-details.md#options-of-the-coordinator), of
+[the selection of clients](rounds.md#options-of-the-coordinator), of
 [boosted trees](keys.md#boosted-trees) and of [pretrained models](../train/fine-tuning.md#options).
 The optimisers `sgd`, `adam` and `adamw` take the arguments of their classes in torch.
 """
