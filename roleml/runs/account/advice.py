@@ -13,23 +13,30 @@ from roleml.runs.account.stragglers import (
     trains_slowest,
     validations_of,
 )
+from roleml.runs.settings import settings
 from roleml.shared.accounting.notes import DOWNLOADING, UNANSWERED, UPLOADING
 from roleml.shared.collections.nested import value_at
 
 #: A line decides from this share of the time on. Transfers for cancelled calls are not even measured.
 _LINE_SHARE = 0.4
-#: Smaller updates are suggested if uploads take at least this share of a line's time.
-_UPLOAD_SHARE = 0.25
+#: Compression is suggested for each direction that takes at least this share of a link's time.
+_DIRECTION_SHARE = 0.25
+#: With a smaller share of the clients in each round, many miss so many changes that they get whole models.
+_COHORT_SHARE = 0.5
 _VALIDATE_EVERY = 5
 
 
 def speed_advice(
-    account: StoredAccount, options: Mapping[str, Any], name_of: Callable[[str], str] = str
+    account: StoredAccount,
+    options: Mapping[str, Any],
+    name_of: Callable[[str], str] = str,
+    config: Any = None,
 ) -> str:
     """Return a text such as "the line of north decides the rounds; try 'updates: int8'", or "".
 
     `options` are the recorded options of `train`. Trees, handwritten configurations, and architectures
     other than `server` and `hierarchy` may refuse these remedies, so they only get the finding.
+    `config` is the complete configuration, which names the class of the model.
     """
     if not account.rounds or any(period.asynchronous for period in account.rounds):
         return ""
@@ -56,8 +63,10 @@ def speed_advice(
         wait_would_move = decides_rounds and (is_line or _rounds_end_by_deadline(account))
         if is_server and validator is not None and not wait_would_move and every < rounds:
             changes.append(f"'validate_every: {min(every * _VALIDATE_EVERY, rounds)}'")
-        if is_line and upload_s >= _UPLOAD_SHARE * line_s:
+        if is_line and upload_s >= _DIRECTION_SHARE * line_s:
             changes += _smaller_updates(options)
+        if is_line and download_s >= _DIRECTION_SHARE * line_s and rounds > 1:
+            changes += _smaller_downloads(account, options, config)
         if is_line and rounds > 1 and not options.get("script"):
             length = "local_steps" if options.get("local_steps") else "epochs"
             changes.append(f"fewer 'rounds' with more '{length}'")
@@ -103,3 +112,23 @@ def _smaller_updates(options: Mapping[str, Any]) -> Iterator[str]:
         chosen = {} if step == "secure-sum" else value_at(step, "secure-sum")
         if isinstance(chosen, Mapping) and chosen.keys().isdisjoint(("bits", "limit")):
             yield "'{secure-sum: {bits: 32}}' in 'updates' if its lower 'limit' suffices"
+
+
+def _smaller_downloads(account: StoredAccount, options: Mapping[str, Any], config: Any) -> Iterator[str]:
+    """Yield the change that shrinks a run's downloads, unless they are compressed or it would save little."""
+    if options.get("downloads") or _has_small_cohorts(account, options):
+        return
+    model_classes = [each.value for each in settings(config) if each.names[-2:] == ("model", "class")]
+    if "estimator" in model_classes:
+        yield "'downloads: int8' if the estimator has 'partial_fit'"
+    else:
+        yield "'downloads: int8'"
+
+
+def _has_small_cohorts(account: StoredAccount, options: Mapping[str, Any]) -> bool:
+    """Return True if `per_round`, a share or a number, leaves most of the clients out of each round."""
+    per_round = options.get("per_round")
+    if isinstance(per_round, int):
+        clients: int = options.get("clients") or len(account.callees)
+        return per_round < _COHORT_SHARE * clients
+    return isinstance(per_round, float) and per_round < _COHORT_SHARE

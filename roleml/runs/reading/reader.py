@@ -134,7 +134,8 @@ class Run:
             slowest = f"unknown: {self.account_error}"
         elif self.outcome:
             slowest = slowest_line(self.account, self.notes.name_of, self.drawn_without_update)
-            advice = speed_advice(self.account, description.details.get(OPTIONS) or {}, self.notes.name_of)
+            options = description.details.get(OPTIONS) or {}
+            advice = speed_advice(self.account, options, self.notes.name_of, description.settings)
         return Interpretation(description, self.outcome, self.digest, self.notes, slowest, advice).result()
 
     @property

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import pytest
+from sklearn.linear_model import LogisticRegression
 
+from roleml import federated
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import CalleeTimes, StoredAccount
 from roleml.runs.account.stragglers import slowest_line
+from roleml.runs.reading.reader import Run
 from roleml.shared.accounting.notes import MEASUREMENT, Step
 
 OPTIONS = {"model": "mlp", "architecture": "server"}
 LINE = "the line of north decides the rounds"
 LONGER = "fewer 'rounds' with more 'epochs'"
+DOWNLOADS = "'downloads: int8'"
 
 
 def period(kind, began, step, **fields):
@@ -45,6 +49,56 @@ def test_the_remedies_for_a_slow_upload_fit_the_run(options, remedy):
     assert speed_advice(account, OPTIONS | options) == LINE + remedy
 
 
+@pytest.mark.parametrize(
+    ("options", "is_suggested"),
+    [
+        ({}, True),
+        ({"updates": "secure-sum"}, True),
+        ({"architecture": "hierarchy"}, True),
+        ({"per_round": 0.5}, True),
+        ({"per_round": 5}, True),
+        ({"per_round": 0.1}, False),
+        ({"per_round": 1}, False),
+        ({"per_round": 5, "clients": 100}, False),
+        ({"downloads": "small"}, False),
+        ({"architecture": "gossip"}, False),
+        ({"model": "trees"}, False),
+    ],
+)
+def test_compressed_downloads_are_suggested_where_they_help(options, is_suggested):
+    sites = {f"site{number}": CalleeTimes(3) for number in range(10)}
+    account = StoredAccount(rounds_of(Step("north", "downloading", 50)), callees=sites)
+    assert (DOWNLOADS in speed_advice(account, OPTIONS | options)) == is_suggested
+
+
+def test_the_first_download_cannot_be_compressed():
+    account = StoredAccount(rounds_of(Step("north", "downloading", 50))[:1])
+    assert speed_advice(account, OPTIONS) == LINE
+
+
+def train_on_slow_downlinks(model, output, **options):
+    slow = {"devices": {"down_mbps": 0.005}, "clock": "virtual"}
+    federated.train(model, "digits", clients=2, rounds=5, output=output, quiet=True, **slow, **options)
+    return Run.read(output)
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_following_the_advice_on_downloads_saves_simulated_time(tmp_path):
+    plain = train_on_slow_downlinks("mlp", tmp_path / "plain")
+    assert f"try {DOWNLOADS}, or" in plain.result.cost.advice
+    compressed = train_on_slow_downlinks("mlp", tmp_path / "compressed", downloads="int8")
+    assert DOWNLOADS not in compressed.result.cost.advice
+    assert compressed.seconds < 0.7 * plain.seconds
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_the_advice_on_downloads_says_what_an_estimator_needs(tmp_path):
+    run = train_on_slow_downlinks(LogisticRegression(), tmp_path / "run")
+    assert f"{DOWNLOADS} if the estimator has 'partial_fit'" in run.result.cost.advice
+
+
 @pytest.mark.parametrize("step", [Step("north", "training", 50), Step("north", "uploading", 0.5)])
 def test_a_quick_line_gets_no_advice(step):
     assert not speed_advice(StoredAccount(rounds_of(step)), OPTIONS)
@@ -54,7 +108,7 @@ def test_a_quick_line_gets_no_advice(step):
 @pytest.mark.parametrize(
     ("phase", "cause", "advice"),
     [
-        ("downloading", "downloading", f"{LINE}; try 'validate_every: 3', or {LONGER}"),
+        ("downloading", "downloading", f"{LINE}; try 'validate_every: 3', or {DOWNLOADS}, or {LONGER}"),
         ("queued", "waiting", "the validation waits for north; try 'validate_every: 3'"),
     ],
 )
