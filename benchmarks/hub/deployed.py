@@ -22,7 +22,7 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks.hub.deployments import SITES, Deployment, Flower, NVFlare, RoleML
+from benchmarks.hub.deployments import SITES, Deployment, Flower, NVFlare, RoleML, SecureRoleML
 from benchmarks.hub.descendants import ending_descendants, require_loopback
 from benchmarks.rows import Row, at_most, report, write
 
@@ -79,6 +79,9 @@ def main() -> None:
     turns = 1 if options.quick else options.turns
     own = median_seconds(RoleML, sys.executable, models, turns)
     rows = [Row(f"{model}: seconds", seconds, comparable=False) for model, seconds in own.items()]
+    for model, seconds in median_seconds(SecureRoleML, sys.executable, models, turns).items():
+        absolute = f"{seconds:.1f} s / {own[model]:.1f} s"
+        rows.append(Row(f"{model}: secure aggregation / plain mean", seconds / own[model], absolute=absolute))
     for peer in (NVFlare, Flower):
         variable = f"{peer.__name__.upper()}_PYTHON"
         if not os.environ.get(variable):

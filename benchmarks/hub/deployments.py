@@ -1,6 +1,7 @@
 """RoleML, Flower and NVFlare, each with a server and three sites on loopback, and the same application.
 
-Each has TLS and its default intervals, and takes the plain mean. All files are in the current folder.
+Each has TLS and its default intervals, and all but `SecureRoleML` take the plain mean. All files are in the
+current folder.
 """
 
 from __future__ import annotations
@@ -55,7 +56,8 @@ from roleml import federated
 from counting import Model
 
 run = federated.train(Model, "rows.npz", model_args={"size": int(sys.argv[1])}, rounds=int(sys.argv[2]),
-    metric="loss", hub="study/alice.invitation", sign="keys/alice.key", fleet={"at_least": 3})
+    metric="loss", hub="study/alice.invitation", sign="keys/alice.key", fleet={"at_least": 3},
+    updates=sys.argv[3:] or None)
 np.save("result.npy", run.model.get_params()["w"])
 """
 FLOWER_APP = """
@@ -201,6 +203,8 @@ class Deployment(ABC):
 
 
 class RoleML(Deployment):
+    requires_secure_sums = False
+
     def set_up(self) -> None:
         roleml = (self.python, "-m", "roleml")
         port, secure = free_port(), free_port()
@@ -231,8 +235,9 @@ class RoleML(Deployment):
         Path("submit.py").write_text(ROLEML_SUBMIT)
         self.start("hub", *roleml, "hub", "study/hub.yaml")
         for name in SITES:
-            invitation = Path(f"study/{name}.invitation")  # without secure sums, as with the peers
-            invitation.write_text(re.sub(r"(?m)^(requires|sites):.*\n", "", invitation.read_text()))
+            invitation = Path(f"study/{name}.invitation")
+            if not self.requires_secure_sums:
+                invitation.write_text(re.sub(r"(?m)^(requires|sites):.*\n", "", invitation.read_text()))
             self.start(name, *roleml, "join", invitation, "--data", "rows.npz")
         for name in ("hub", *SITES):
             self.wait_for(name, "stands by")
@@ -243,6 +248,15 @@ class RoleML(Deployment):
         self.run(self.python, "-m", "roleml", "hub", "init", study, *self.administrator, *members)
         with open(f"{study}/hub.yaml", "a") as file:
             file.write(self.trusts)
+
+
+class SecureRoleML(RoleML):
+    """RoleML with secure aggregation, which invitations require by default."""
+
+    requires_secure_sums = True
+
+    def submit(self, size: int, rounds: int) -> None:
+        self.run(self.python, "submit.py", size, rounds, "secure-sum")
 
 
 class Flower(Deployment):
