@@ -176,8 +176,8 @@ def run_schema() -> dict[str, Any]:
     """Return the JSON Schema of a run configuration, with its section `experiment`."""
     actor = json_schema()
     experiment = replace(TEMPLATE.fields["experiment"], kind=SECTION)
-    short = replace(experiment, kind=TRAINING, description="federated learning in the short form")
-    study = replace(experiment, kind=STUDY, description="statistics of tables in the short form")
+    short = replace(experiment, kind=TRAINING, description="federated learning in shorthand")
+    study = replace(experiment, kind=STUDY, description="statistics of tables in shorthand")
     return {
         "$schema": actor["$schema"],
         "title": "RoleML run configuration",

@@ -61,11 +61,11 @@ KINDS: dict[str, tuple[str, dict[str, type]]] = {
     ),
     "Schedules": (
         "Choose [a schedule](../train/schedules.md) as in `lr: {type: cosine, options: {start: 0.1}}`. "
-        "`federated.train` and the short form fill in the run's `rounds`.",
+        "`federated.train` and the shorthand fill in the run's `rounds`.",
         DECAYS,
     ),
     "Models": (
-        "Set these as in `model_args: {hidden: [64, 64]}`. `federated.train` and the short form take the "
+        "Set these as in `model_args: {hidden: [64, 64]}`. `federated.train` and the shorthand take the "
         "numbers of inputs and outputs, the task and the scale from the data.",
         {"mlp": as_class("mlp")},
     ),

@@ -41,7 +41,7 @@ TAGS = {
     80: ("torch tensor", "a dtype such as `torch.float32`, shape, the index of a little-endian buffer"),
     81: ("torch size", "the length of each axis"),
     82: ("torch dtype", "a string such as `torch.float32`"),
-    127: ("pickle, which is refused by default", "data, then the indices of further buffers"),
+    127: ("pickle, which is rejected by default", "data, then the indices of further buffers"),
 }
 
 

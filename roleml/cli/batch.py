@@ -23,7 +23,7 @@ __all__ = ["register", "run", "run_launches"]
 DESCRIPTION = """\
 Run several actors on this machine, each in its own process. They start in the order of the files. The console
 shows their output, with the actor's name before each line. Ctrl-C and SIGTERM stop all of them gracefully; a
-second signal ends them at once."""
+second signal kills them immediately."""
 
 EXIT_CODES = """\
 exit codes: 0 all actors ended without an error, or are done; 1 run() of a role failed, with --exit-when-done;

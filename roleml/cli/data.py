@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 DESCRIPTION = """\
-Read data as a run would, and show their samples, classes, parts and columns, all guesses, and who has
+Read data as a run would, and show their samples, classes, splits and columns, all guesses, and who has
 what. For example: 'roleml data photos --clients 10 --alpha 0.3', or 'roleml data config.yaml'."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the data cannot be read or are ambiguous"

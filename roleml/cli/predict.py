@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 
 DESCRIPTION = """\
-Predict with the model of a finished training, as in 'roleml predict last new.csv'. New samples are prepared
-as in the training, and need no labels. The output is CSV, with a line for each row or image. No code runs
+Predict with the model of a finished run, as in 'roleml predict last new.csv'. New samples are prepared
+as in training, and need no labels. The output is CSV, with a line for each row or image. No code runs
 that only the run's folder names, so a model of your own needs --model again, or at a site --trust-code."""
 
 EXIT_CODES = "exit codes: 0 success; 2 usage error, or the run or the samples cannot be read"
@@ -43,9 +43,9 @@ def register(commands: Any) -> None:
     add = parser.add_argument
     add("folder", metavar="RUN", help="folder or id of a run, 'last', or a site's delivered/USER/NAME")
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
-    add("--model", help="your own model, as in the training, such as my_app.CNN")
+    add("--model", help="the model that you trained, such as my_app.CNN")
     add("--trust-code", action="store_true", help="use the modules that your site has stored with the model")
-    add("--client", metavar="NAME", help="use this simulated client's own model, as of fedbn or ditto")
+    add("--client", metavar="NAME", help="use this simulated client's personal or local model, as with ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
     parser.set_defaults(run=run)

@@ -33,7 +33,7 @@ from roleml.shared.usage import CommandError
 
 DESCRIPTION = """\
 Run one actor in this process. It runs until Ctrl-C, SIGTERM, or an actor that manages it stops it. The first
-signal stops it gracefully; a second one exits at once."""
+signal stops it gracefully; a second one exits immediately."""
 
 EXIT_CODES = """\
 exit codes: 0 the actor was stopped by its manager, or is done; 1 the actor failed to start, or run() of a

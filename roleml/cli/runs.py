@@ -18,7 +18,7 @@ DESCRIPTION = """\
 List the recorded runs in and below a folder, the newest last: state, rounds, best metric, and the settings
 that differ. 'roleml report', 'compare' and 'logs' take the id of a run, its folder, or the word 'last'.
 With --broker, list the runs that you have submitted to a hub. For the file or the folder of a site,
-list its record: who ran what on which data, and the runs that wait for its owner's approval."""
+list its audit log: who ran what on which data, and the runs that wait for its owner's approval."""
 
 
 def register(commands: Any) -> None:
@@ -42,7 +42,7 @@ def register(commands: Any) -> None:
         action="store_true",
         help="print all about each run as JSON: settings, code, versions, result",
     )
-    add("--record", action="store_true", help="list each event in the record of a site or a hub")
+    add("--record", action="store_true", help="list each event in the audit log of a site or a hub")
     add("--all", action="store_true", help="also list the older runs of a hub, or all runs of a site in full")
     owner.add_decisions(add)
     add("--delete", metavar="ID", type=at_least(1), help="as an admin, delete an ended run from the hub")

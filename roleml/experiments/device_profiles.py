@@ -47,7 +47,7 @@ ClockKey = Annotated[
 SeededNoiseKey = Annotated[
     bool,
     Option(
-        "with the virtual clock: the noise for privacy follows the seed, and so protects nothing",
+        "with the virtual clock: DP noise follows the seed, and so protects nothing",
         group=HelpGroup.DEVICES,
         on_sites=False,
         absent_in_old_runs=True,
@@ -137,7 +137,7 @@ class DeviceOptions:
         Field(
             NumberOrRange(Number("a share", 0, above=True)),
             "with 0.25, training takes four times 'seconds_per_sample'; without that key, each handler takes "
-            "four times its processor time",
+            "four times its CPU time",
         ),
     ] = 1.0
     seconds: Annotated[
@@ -182,7 +182,7 @@ class DeviceOptions:
     mean_crashed_s: Annotated[
         float | None, Field(_MEAN, "the mean time until the process restarts, in seconds")
     ] = None
-    profile: Annotated[str | None, Field(_PROFILE, "a ready device; the other keys override its values")] = (
+    profile: Annotated[str | None, Field(_PROFILE, "a device preset; the other keys override its values")] = (
         None
     )
     seconds_per_sample: Annotated[

@@ -39,25 +39,25 @@ class TrainKeywords(TypedDict, total=False):
     """arguments of the model's class; for a pretrained model: rank, layers, max_tokens, dtype; for trees:
     max_depth and others."""
     start_from: FilePath | None
-    """the folder of an earlier run, whose model is trained further."""
+    """warm start: continue training the model in an earlier run's folder."""
     rounds: Integer | None
     """the number of rounds; by default, trees get 100, and linear models up to 500 (default: 10)."""
     per_round: Integer | Number | None
-    """the number of clients in a round, or a share such as 0.1; by default all."""
+    """the cohort: clients per round, or a fraction such as 0.1; by default all."""
     enough: Integer | Number | None
-    """the quorum: the number or share of answers that ends a round; by default all."""
+    """the quorum: the number or fraction of updates that ends a round; by default all."""
     at_least: Integer | Number | None
-    """the fewest answers with which a round may end, or their share; by default half."""
+    """the minimum number or fraction of updates in a round; by default half."""
     deadline_s: Number | None
-    """the seconds after which a round goes on without its stragglers."""
+    """the seconds after which a round continues without its stragglers."""
     wait_for_lost: bool | None
     """wait for clients that are offline; by default only with 'checkpoint'."""
     max_seconds: Number | None
-    """stop after the round with which the training reaches this duration."""
+    """stop after the round in which the run reaches this duration."""
     epochs: Integer | str | Sequence[float] | Mapping[Any, Any] | Callable[[int], float] | None
-    """the passes of a client over its data in a round, or a schedule as for 'lr' (default: 1)."""
+    """the number of local epochs per round, or a schedule as for 'lr' (default: 1)."""
     local_steps: Integer | None
-    """the optimiser's steps in a round, instead of 'epochs'; a client goes on where it stopped."""
+    """the optimiser's steps in a round, instead of 'epochs'; a client resumes where it stopped."""
     loss: Any
     """cross-entropy, nll, binary, mse, mae, huber, or your own; by default that of the task."""
     optimizer: Any
@@ -70,7 +70,7 @@ class TrainKeywords(TypedDict, total=False):
     precision: Literal["bf16", "fp16"] | None
     """train with mixed precision; the weights stay in float32."""
     accumulate: Integer | None
-    """the number of batches for each step of the optimiser."""
+    """gradient accumulation: batches per optimiser step."""
     max_grad_norm: Number | None
     """clip the gradients to this norm before each step; for privacy, see 'clip'."""
     fit: str | Callable[..., Any] | None
@@ -88,17 +88,18 @@ class TrainKeywords(TypedDict, total=False):
     of Algorithm, or {type: fedprox, options: {mu: 0.1}}; for trees: histograms or bagging (default:
     fedavg)."""
     merger: str | Mapping[str, Any] | type | None
-    """a robust aggregation rule instead of the mean: median, trimmed-mean, krum, a subclass of
-    RobustMerger, or {type: krum, options: {f: 2}}."""
+    """Byzantine-robust aggregation: median, trimmed-mean, krum, a subclass of RobustMerger, or {type: krum,
+    options: {f: 2}}."""
     updates: Any
-    """small, tiny, a step for updates such as int8, or a list of them."""
+    """compress or protect updates: small, tiny, a step such as int8 or secure-sum, or a list of them."""
     downloads: Any
     """compress the model's change on its way to the clients: small, tiny, a step such as int8, or a list of
     them."""
     epsilon: Number | None
-    """the budget of differential privacy for the run."""
+    """the run's differential privacy budget."""
     of: Literal["clients", "records"] | None
-    """whom 'epsilon' protects: whole clients, or single records such as patients (default: clients)."""
+    """what 'epsilon' protects: clients (client-level DP) or records (record-level DP, DP-SGD) (default:
+    clients)."""
     delta: Number | None
     """the probability that 'epsilon' does not hold (default: 1e-05)."""
     clip: Number | None
@@ -108,12 +109,11 @@ class TrainKeywords(TypedDict, total=False):
     metric_mode: Literal["min", "max"] | None
     """min if low values of your own 'metric' are better, and max if high ones are."""
     scores: Sequence[str] | Array | None
-    """further metrics to report, such as f1 and auc."""
+    """additional metrics to report, such as f1 and auc."""
     patience: Integer | None
-    """stop after this many measured rounds without a better model."""
+    """stop early after this many validations without improvement."""
     validate_every: Integer | None
-    """the number of rounds between two measurements of the model; the last round is always measured
-    (default: 1)."""
+    """the number of rounds between validations; the last round is always validated (default: 1)."""
     device: str | TorchDevice | None
     """the torch device, such as cuda or auto; by default, a simulation uses that of your module."""
     workers: Integer | Literal["auto"] | None
@@ -131,8 +131,7 @@ class TrainKeywords(TypedDict, total=False):
     resume: bool | None
     """continue from 'checkpoint' (default: False)."""
     scale_target: bool | None
-    """let a regression learn standardised numbers; default: unless the model is trained or scales
-    itself."""
+    """standardise the target of a regression; default: unless the model is trained or scales itself."""
     architecture: str | Mapping[str, Any] | type[Architecture] | Architecture | None
     """server, hierarchy, async, gossip, local, pooled, a subclass of Architecture, or {type: gossip,
     options: {graph: torus}} (default: server)."""
@@ -145,14 +144,13 @@ class TrainKeywords(TypedDict, total=False):
     clock: Literal["real", "virtual"] | None
     """with 'virtual', waiting takes no real time, and the same seed gives the same run (default: real)."""
     seeded_noise: bool | None
-    """with the virtual clock: the noise for privacy follows the seed, and so protects nothing (default:
-    False)."""
+    """with the virtual clock: DP noise follows the seed, and so protects nothing (default: False)."""
     max_busy_s: Number | None
-    """with the virtual clock: the most processor time for one training; by default 600 s."""
+    """with the virtual clock: the CPU time limit of one training task; by default 600 s."""
     test_only: bool | None
     """test the model of 'start_from' on all rows of the data, without training it."""
     seed: Integer | None
-    """the seed of all random numbers of the run (default: 0)."""
+    """the random seed of the run (default: 0)."""
     target: Any
     """the column or field to predict, or a list of them; false for none."""
     task: Literal["classification", "regression", "multilabel", "text"] | None
@@ -160,15 +158,15 @@ class TrainKeywords(TypedDict, total=False):
     classes: Sequence[Any] | Array | None
     """the names of all classes, in the order of their numbers."""
     by: Any
-    """the column that names the client of a row, or 'folder' or 'file'."""
+    """the column that assigns each row to a client, or 'folder' or 'file'."""
     test: Any
-    """the share of the samples that tests the chosen model, or a path (default: 0.2)."""
+    """the test set: a fraction of the samples, or a path (default: 0.2)."""
     validation: Any
-    """the share of the samples that chooses the model, or a path (default: 0.1)."""
+    """the validation set: a fraction of the samples, or a path (default: 0.1)."""
     group: str | None
-    """a column such as the patient; rows with one value stay in one part."""
+    """a column such as the patient; rows with the same value stay in one split."""
     time_column: str | None
-    """a column of dates or numbers; the latest rows test the model."""
+    """a column of dates or numbers; the latest rows form the test set."""
     schema: Mapping[str, Any] | None
     """the classes, columns and scales that all clients use."""
     columns: Sequence[Any] | Array | None
@@ -194,7 +192,7 @@ class TrainKeywords(TypedDict, total=False):
     encoding: str | None
     """the encoding of text files, such as cp1251."""
     missing: Sequence[Any] | Array | None
-    """further values that mark a missing value, such as -999."""
+    """additional markers of a missing value, such as -999."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     size: Integer | None
@@ -219,15 +217,15 @@ class TrainKeywords(TypedDict, total=False):
     batch_size: Integer | None
     """the number of samples in a batch (default: 32)."""
     shuffle: bool | None
-    """train in a new order in each pass (default: True)."""
+    """reshuffle the samples in each epoch (default: True)."""
     drop_last: bool | None
-    """leave out the last batch of a training pass if it is smaller (default: False)."""
+    """drop the last batch of an epoch if it is incomplete (default: False)."""
     prefetch: Integer | None
     """the number of batches that a thread reads ahead (default: 0)."""
     augment: Sequence[Any] | Array | None
-    """transforms of torchvision for the training part."""
+    """torchvision transforms for the training set."""
     transforms: Any
-    """transforms of torchvision: a list for all parts, or a list by part."""
+    """torchvision transforms: one list for all splits, or one per split."""
     clients: Integer | None
     """the number of clients among which the samples are divided."""
     alpha: Number | None
@@ -267,7 +265,7 @@ class StatisticsKeywords(TypedDict, total=False):
     """the number of processes that share the clients; 'auto' chooses it from the cores, the clients in a
     round, the memory and the GPUs (default: 1)."""
     seed: Integer | None
-    """the seed of all random numbers of the run (default: 0)."""
+    """the random seed of the run (default: 0)."""
     target: Any
     """the column by which 'alpha' divides the rows."""
     task: Literal["classification", "regression", "multilabel", "text"] | None
@@ -275,7 +273,7 @@ class StatisticsKeywords(TypedDict, total=False):
     classes: Sequence[Any] | Array | None
     """the names of all classes, in the order of their numbers."""
     by: Any
-    """the column that names the client of a row, or 'folder' or 'file'."""
+    """the column that assigns each row to a client, or 'folder' or 'file'."""
     columns: Sequence[Any] | Array | None
     """the columns to describe; by default all but texts and identifiers."""
     ignore: Sequence[str] | Array | None
@@ -295,7 +293,7 @@ class StatisticsKeywords(TypedDict, total=False):
     encoding: str | None
     """the encoding of text files, such as cp1251."""
     missing: Sequence[Any] | Array | None
-    """further values that mark a missing value, such as -999."""
+    """additional markers of a missing value, such as -999."""
     sheet: str | None
     """the sheet of an Excel workbook."""
     reader: str | Callable[..., Any] | None

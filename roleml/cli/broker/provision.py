@@ -43,7 +43,7 @@ def register(actions: Any) -> None:
         nargs="+",
         type=Path,
         metavar="CONFIG",
-        help="configuration of an actor, a list of actors, a run (also in the short form), or a hub",
+        help="configuration of an actor, a list of actors, a run (also in shorthand), or a hub",
     )
     add(
         "--vhost",
@@ -60,7 +60,7 @@ def register(actions: Any) -> None:
         action="append",
         default=[],
         help="also create a user for observing: for status, top, call and tail with --name NAME, and "
-        "for the management pages",
+        "for the management UI",
     )
     add("--rotate", metavar="NAME", action="append", default=[],
         help="give this actor or observer a new password (and key, with --keys)")  # fmt: skip
@@ -72,7 +72,7 @@ def register(actions: Any) -> None:
         help="users log in with a TLS certificate instead of a password",
     )
     add("--max-queue-bytes", type=at_least(0), default=0, metavar="N",
-        help="maximum backlog of a queue; further messages are refused (default: no limit)")  # fmt: skip
+        help="maximum backlog of a queue; further messages are rejected (default: no limit)")  # fmt: skip
     add("--format", choices=("definitions", "script", "env"), default=None,
         help="output: definitions for the broker (default), a script with rabbitmqctl, or environment "
         "variables for the actors")  # fmt: skip

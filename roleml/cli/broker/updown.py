@@ -65,7 +65,7 @@ def register(actions: Any) -> None:
     add("--port", type=at_least(1), metavar="N",
         help=f"port for actors (default: {DEFAULT_PORT}; with --host, as before or {TLS_PORT})")  # fmt: skip
     add("--management", action="store_true",
-        help=f"enable the management pages, at the port plus {MANAGEMENT_OFFSET}")  # fmt: skip
+        help=f"enable the management UI, at the port plus {MANAGEMENT_OFFSET}")  # fmt: skip
     add("--nodes", type=at_least(1), default=1, metavar="N",
         help="number of cluster nodes, at this port and the next ones (default: %(default)s)")  # fmt: skip
     add("--config", type=Path, metavar="FILE", help="file with settings, such as brokers/rabbitmq.conf")

@@ -19,13 +19,13 @@ from roleml.shared.usage import CommandError
 
 HUB = """\
 Keep the queue of submitted runs, give them sites, and run their servers. After a restart, all runs
-continue. The file lists the users and the sites; changes of it apply at once.
+continue. The file lists the users and the sites; changes apply immediately.
 
 To begin, let 'roleml hub init' write that file and the invitations."""
 
 JOIN = """\
 Let this machine stand by for the runs of a hub. Its invitation, or another file, says what may leave
-the site, whom it works for, and which code may run; changes of it apply at once. Without a file, it works for
+the site, whom it works for, and which code may run; changes apply immediately. Without a file, it works for
 all users of the hub, but only with the classes of RoleML's library."""
 
 EXIT_CODES = (

@@ -47,7 +47,7 @@ def register(commands: Any) -> None:
     add("--set", metavar="NAME=VALUE", type=setting, action="append", default=[], help="change a setting")
     add("--devices", metavar="PATTERN", help="a regular expression for the names of the sites")
     add("--label", metavar="WORD", dest="labels", action="append", help="a label that each site must have")
-    add("--at-least", metavar="N", type=at_least(1), help="the least number of sites")
+    add("--at-least", metavar="N", type=at_least(1), help="the minimum number of sites")
     add("--share", action="store_true", default=None, help="share sites with runs that allow it too")
     add(
         "--study",
@@ -132,7 +132,7 @@ def _prepare_submission(
 
 
 def run_watch(arguments: argparse.Namespace) -> int:
-    """Show the progress and the warnings of a submitted run until it ends. After Ctrl-C, the run goes on."""
+    """Show the progress and the warnings of a submitted run until it ends. Ctrl-C does not stop the run."""
     with connected(arguments) as client, _advice_on_interruption(arguments.number):
         return _watch_until_result(client, arguments.number)
 

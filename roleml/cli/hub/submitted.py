@@ -39,7 +39,7 @@ def register(commands: Any) -> None:
 
 
 def run_stop(arguments: argparse.Namespace) -> int:
-    """Stop a queued or running run. Connected sites end it at once, others when they return.
+    """Stop a queued or running run. Connected sites stop it immediately, others when they return.
     With --device, the owner of a site ends its part in a run, or declines a run that waits for approval.
     """
     from roleml.hub.common.status_text import state_and_refusals
@@ -122,7 +122,7 @@ def list_runs(arguments: argparse.Namespace) -> int:
 def run_ui(arguments: argparse.Namespace) -> int:
     """Serve the sites of a hub and your runs to a browser, until Ctrl-C. The pages need no internet.
     Everybody who has the printed address can see and stop the same runs as you. With --device, serve the
-    record of a site, where its owner approves and stops runs.
+    audit log of a site, where its owner approves and stops runs.
     """
     from roleml.hub.ui.servers import HubPageServer, OwnerPageServer
 

@@ -13,8 +13,8 @@ from roleml.shared.usage import CommandError
 
 #: the templates, with their descriptions
 KINDS = {
-    "fl": "a model of scikit-learn, trained by five clients and a server",
-    "torch": "a network in PyTorch, trained on images by ten clients and a server",
+    "fl": "a scikit-learn model, trained by five clients and a server",
+    "torch": "a PyTorch network, trained on images by ten clients and a server",
     "roles": "federated averaging with roles of your own: a server and five clients",
     "architecture": "an architecture of your own, clustered learning, for any model and data",
     "gossip": "gossip learning: six peers without a server",

@@ -45,7 +45,7 @@ class Training(DataOptions):
     model: Annotated[
         Any,
         Option(
-            "a model of torch, Lightning, Keras or scikit-learn, its class or dotted name; a pretrained "
+            "a torch, Lightning, Keras or scikit-learn model, its class or dotted name; a pretrained "
             "model, as its name at Hugging Face or its folder; 'trees' for boosted trees; or 'mlp'",
             group=HelpGroup.USUAL,
             in_tests="used",
@@ -71,7 +71,7 @@ class Training(DataOptions):
     start_from: Annotated[
         str | None,
         Option(
-            "the folder of an earlier run, whose model is trained further",
+            "warm start: continue training the model in an earlier run's folder",
             group=HelpGroup.MODEL,
             in_tests="used",
             python_type="FilePath",
@@ -89,7 +89,7 @@ class Training(DataOptions):
     per_round: Annotated[
         int | float | None,
         Option(
-            "the number of clients in a round, or a share such as 0.1; by default all",
+            "the cohort: clients per round, or a fraction such as 0.1; by default all",
             group=HelpGroup.ROUNDS,
             above=0,
         ),
@@ -97,7 +97,7 @@ class Training(DataOptions):
     enough: Annotated[
         int | float | None,
         Option(
-            "the quorum: the number or share of answers that ends a round; by default all",
+            "the quorum: the number or fraction of updates that ends a round; by default all",
             group=HelpGroup.ROUNDS,
             above=0,
         ),
@@ -105,7 +105,7 @@ class Training(DataOptions):
     at_least: Annotated[
         int | float | None,
         Option(
-            "the fewest answers with which a round may end, or their share; by default half",
+            "the minimum number or fraction of updates in a round; by default half",
             group=HelpGroup.ROUNDS,
             above=0,
         ),
@@ -113,7 +113,9 @@ class Training(DataOptions):
     deadline_s: Annotated[
         float | None,
         Option(
-            "the seconds after which a round goes on without its stragglers", group=HelpGroup.ROUNDS, above=0
+            "the seconds after which a round continues without its stragglers",
+            group=HelpGroup.ROUNDS,
+            above=0,
         ),
     ] = None
     wait_for_lost: Annotated[
@@ -126,7 +128,7 @@ class Training(DataOptions):
     max_seconds: Annotated[
         float | None,
         Option(
-            "stop after the round with which the training reaches this duration",
+            "stop after the round in which the run reaches this duration",
             group=HelpGroup.ROUNDS,
             above=0,
         ),
@@ -134,7 +136,7 @@ class Training(DataOptions):
     epochs: Annotated[
         Any,
         Option(
-            "the passes of a client over its data in a round, or a schedule as for 'lr'",
+            "the number of local epochs per round, or a schedule as for 'lr'",
             group=HelpGroup.ROUNDS,
             config_type=NumberOrSchedule(Integer(1)),
             python_type=f"Integer | {_SCHEDULE_TYPES}",
@@ -143,7 +145,7 @@ class Training(DataOptions):
     local_steps: Annotated[
         int | None,
         Option(
-            "the optimiser's steps in a round, instead of 'epochs'; a client goes on where it stopped",
+            "the optimiser's steps in a round, instead of 'epochs'; a client resumes where it stopped",
             group=HelpGroup.ROUNDS,
             minimum=1,
         ),
@@ -181,7 +183,7 @@ class Training(DataOptions):
     ] = None
     accumulate: Annotated[
         int | None,
-        Option("the number of batches for each step of the optimiser", group=HelpGroup.ROUNDS, minimum=1),
+        Option("gradient accumulation: batches per optimiser step", group=HelpGroup.ROUNDS, minimum=1),
     ] = None
     max_grad_norm: Annotated[
         float | None,
@@ -242,7 +244,7 @@ class Training(DataOptions):
     merger: Annotated[
         Any,
         Option(
-            "a robust aggregation rule instead of the mean: median, trimmed-mean, krum, a subclass of "
+            "Byzantine-robust aggregation: median, trimmed-mean, krum, a subclass of "
             "RobustMerger, or {type: krum, options: {f: 2}}",
             group=HelpGroup.ROUNDS,
             python_type="str | Mapping[str, Any] | type",
@@ -251,7 +253,7 @@ class Training(DataOptions):
     updates: Annotated[
         Any,
         Option(
-            "small, tiny, a step for updates such as int8, or a list of them",
+            "compress or protect updates: small, tiny, a step such as int8 or secure-sum, or a list of them",
             group=HelpGroup.ROUNDS,
             for_statistics=True,
         ),
@@ -267,7 +269,7 @@ class Training(DataOptions):
     epsilon: Annotated[
         float | None,
         Option(
-            "the budget of differential privacy for the run",
+            "the run's differential privacy budget",
             group=HelpGroup.PRIVACY,
             in_tests="refused",
             above=0,
@@ -276,7 +278,7 @@ class Training(DataOptions):
     of: Annotated[
         Literal["clients", "records"],
         Option(
-            "whom 'epsilon' protects: whole clients, or single records such as patients",
+            "what 'epsilon' protects: clients (client-level DP) or records (record-level DP, DP-SGD)",
             group=HelpGroup.PRIVACY,
         ),
     ] = "clients"
@@ -308,18 +310,18 @@ class Training(DataOptions):
     ] = None
     scores: Annotated[
         Sequence[str] | None,
-        Option("further metrics to report, such as f1 and auc", group=HelpGroup.TESTING, in_tests="used"),
+        Option("additional metrics to report, such as f1 and auc", group=HelpGroup.TESTING, in_tests="used"),
     ] = None
     patience: Annotated[
         int | None,
         Option(
-            "stop after this many measured rounds without a better model", group=HelpGroup.TESTING, minimum=1
+            "stop early after this many validations without improvement", group=HelpGroup.TESTING, minimum=1
         ),
     ] = None
     validate_every: Annotated[
         int,
         Option(
-            "the number of rounds between two measurements of the model; the last round is always measured",
+            "the number of rounds between validations; the last round is always validated",
             group=HelpGroup.TESTING,
             minimum=1,
             absent_in_old_runs=True,
@@ -392,8 +394,7 @@ class Training(DataOptions):
     scale_target: Annotated[
         bool | None,
         Option(
-            "let a regression learn standardised numbers; default: unless the model is trained or scales "
-            "itself",
+            "standardise the target of a regression; default: unless the model is trained or scales itself",
             group=HelpGroup.MODEL,
         ),
     ] = None
@@ -436,7 +437,7 @@ class Training(DataOptions):
     max_busy_s: Annotated[
         float | None,
         Option(
-            "with the virtual clock: the most processor time for one training; by default 600 s",
+            "with the virtual clock: the CPU time limit of one training task; by default 600 s",
             group=HelpGroup.DEVICES,
             in_tests="used",
             on_sites=False,
@@ -464,7 +465,7 @@ def _training_record() -> Record:
     record = Record.of(Training, FEDERATED, "a federated training")
     data_fields = dict(Record.of(DataOptions, "data", "data", checks_ranges=False).fields)
     own_fields = {name: field for name, field in record.fields.items() if name not in data_fields}
-    seed = replace(data_fields.pop("seed"), description="the seed of all random numbers of the run")
+    seed = replace(data_fields.pop("seed"), description="the random seed of the run")
     return replace(record, fields={**own_fields, "seed": seed, **data_fields})
 
 

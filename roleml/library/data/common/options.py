@@ -70,7 +70,7 @@ class ReadOptions:
     by: Annotated[
         Any,
         Option(
-            "the column that names the client of a row, or 'folder' or 'file'",
+            "the column that assigns each row to a client, or 'folder' or 'file'",
             group=HelpGroup.DIVIDING,
             on_sites=False,
             for_statistics=True,
@@ -79,7 +79,7 @@ class ReadOptions:
     test: Annotated[
         Any,
         Option(
-            "the share of the samples that tests the chosen model, or a path",
+            "the test set: a fraction of the samples, or a path",
             group=HelpGroup.TESTING,
             in_tests="refused",
         ),
@@ -87,7 +87,7 @@ class ReadOptions:
     validation: Annotated[
         Any,
         Option(
-            "the share of the samples that chooses the model, or a path",
+            "the validation set: a fraction of the samples, or a path",
             group=HelpGroup.TESTING,
             in_tests="refused",
         ),
@@ -95,7 +95,7 @@ class ReadOptions:
     group: Annotated[
         str | None,
         Option(
-            "a column such as the patient; rows with one value stay in one part",
+            "a column such as the patient; rows with the same value stay in one split",
             group=HelpGroup.TESTING,
             in_tests="used",
         ),
@@ -103,7 +103,7 @@ class ReadOptions:
     time_column: Annotated[
         str | None,
         Option(
-            "a column of dates or numbers; the latest rows test the model",
+            "a column of dates or numbers; the latest rows form the test set",
             group=HelpGroup.TESTING,
             in_tests="refused",
         ),
@@ -191,7 +191,7 @@ class ReadOptions:
     missing: Annotated[
         list[Any] | None,
         Option(
-            "further values that mark a missing value, such as -999",
+            "additional markers of a missing value, such as -999",
             group=HelpGroup.TABLES,
             for_statistics=True,
         ),
@@ -281,9 +281,9 @@ class BatchOptions:
     batch_size: Annotated[
         int, Option("the number of samples in a batch", group=HelpGroup.ROUNDS, in_tests="used", minimum=1)
     ] = 32
-    shuffle: Annotated[bool, Option("train in a new order in each pass", group=HelpGroup.ROUNDS)] = True
+    shuffle: Annotated[bool, Option("reshuffle the samples in each epoch", group=HelpGroup.ROUNDS)] = True
     drop_last: Annotated[
-        bool, Option("leave out the last batch of a training pass if it is smaller", group=HelpGroup.ROUNDS)
+        bool, Option("drop the last batch of an epoch if it is incomplete", group=HelpGroup.ROUNDS)
     ] = False
     prefetch: Annotated[
         int,
@@ -295,12 +295,12 @@ class BatchOptions:
         ),
     ] = 0
     augment: Annotated[
-        list[Any] | None, Option("transforms of torchvision for the training part", group=HelpGroup.IMAGES)
+        list[Any] | None, Option("torchvision transforms for the training set", group=HelpGroup.IMAGES)
     ] = None
     transforms: Annotated[
         Any,
         Option(
-            "transforms of torchvision: a list for all parts, or a list by part",
+            "torchvision transforms: one list for all splits, or one per split",
             group=HelpGroup.IMAGES,
             in_tests="used",
         ),
