@@ -20,10 +20,12 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import ROOT
+from benchmarks.peer_plot import write_plot
 from benchmarks.rows import machine, write_between
 
 HISTORY = ROOT / "benchmarks/history.jsonl"
 PAGE = ROOT / "docs/reference/measurements.md"
+PLOT = ROOT / "docs/images/peers.png"
 MARK = "<!-- made by make bench, {name}: {place} -->"
 
 #: the benchmarks with targets, each with its module and its arguments
@@ -149,6 +151,7 @@ def main() -> int:
     print(f"\n{table(run)}\n\nmeasured in {(time.monotonic() - begin_s) / 60:.1f} minutes")
     if not options.quick:
         write_page(run)
+        write_plot(read_history(), PLOT)
     worse = [(name, row, factor) for name, row, factor in compared(run, before) if factor and factor > WORSE]
     since = before["date"] if before else ""
     for name, row, factor in worse:

@@ -207,7 +207,7 @@ def scan_rows(folder: Path, count: int) -> list[Row]:
 
 def denoiser_row(folder: Path) -> Row:
     small_s, large_s = measure(folder, "denoiser")
-    name = "denoiser: processor seconds for 128² pixels beyond those for 8²"
+    name = "denoiser: CPU seconds for 128² pixels beyond those for 8²"
     return at_most(name, large_s - small_s, 1, f"{large_s:.2f} s - {small_s:.2f} s", comparable=False)
 
 

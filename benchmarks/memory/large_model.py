@@ -111,7 +111,7 @@ def measure(name: str, mb: int) -> Row:
         label = f"copies of a frozen base of {mb:,} MB with {FINE_TUNING_CLIENTS} clients"
     else:
         label = f"copies of {mb:,} MB with {CLIENTS} clients: {name}"
-    absolute = f"{with_files / (mb * MB):.1f} with mapped files; {processor_s:.0f} s of processor time"
+    absolute = f"{with_files / (mb * MB):.1f} with mapped files; {processor_s:.0f} s of CPU time"
     return at_most(label, (peak - before) / (mb * MB), TARGETS[name], absolute)
 
 

@@ -224,7 +224,7 @@ def row_of(paper: Paper, result: dict[str, Any]) -> list[str]:
 def table(results: Path) -> str:
     """Return a table with a row for each stored result, and the dates and machines of the runs."""
     stored = [json.loads(file.read_text(encoding="utf-8")) for file in sorted(results.glob("*.json"))]
-    rows = [["result", "published", "RoleML", "rounds", "seed", "time", "processor time"], ["---"] * 7]
+    rows = [["result", "published", "RoleML", "rounds", "seed", "time", "CPU time"], ["---"] * 7]
     for name, paper in PAPERS.items():
         measured = [row_of(paper, result) for result in stored if result["name"] == name]
         rows += [[paper.title, paper.published, *row] for row in measured or [["not run", *[""] * 4]]]

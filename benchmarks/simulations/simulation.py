@@ -128,7 +128,7 @@ def many(*, quick: bool) -> Iterator[Row]:
     task |= {"clients": 10 * few, "per_round": 50, "rounds": 2 if quick else 20}
     shown = measure(ROLEML, task, display=True)
     share = 100 * shown["display_s"] / shown["cpu_s"]
-    name = f"{10 * few:,} clients: thread of the display, % of the processor time"
+    name = f"{10 * few:,} clients: thread of the display, % of the CPU time"
     yield at_most(name, share, 1, f"{shown['display_s']:.3f} s of {shown['cpu_s']:.1f} s")
 
 

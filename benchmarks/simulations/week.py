@@ -96,11 +96,11 @@ def main() -> None:
             week_s - loop_s,
             "at most 60",
             week_s - loop_s <= 60,
-            f"{week_s:.1f} s for {week.seconds / DAY_S:.1f} days; {loop_s:.1f} s for {trainings:,} trainings",
+            f"{week_s:.1f} s for {week.seconds / DAY_S:.1f} days; {loop_s:.1f} s for {trainings:,} tasks",
             comparable=False,
         ),
         Row(
-            f"a round after {IDLE_DAYS:,} idle days / a round at once",
+            f"a round after {IDLE_DAYS:,} idle days / an immediate round",
             idle_s / at_once_s,
             absolute=f"{idle_s:.1f} s / {at_once_s:.1f} s",
         ),

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from benchmarks import all as bench
+from benchmarks import peer_plot
 
 
 def row(name: str, value: float, **more: Any) -> dict[str, Any]:
@@ -86,6 +87,29 @@ def test_figures_without_targets_are_written_between_the_marks_of_the_page(tmp_p
         end,
         "after",
     ]
+
+
+def test_the_plot_takes_each_programs_seconds_from_the_last_full_run() -> None:
+    outdated = [row("25 MB: RoleML / Flower", 1.0, absolute="9.0 s / 9.0 s")]
+    current = [
+        row("25 MB: seconds", 2.0),
+        row("25 MB: secure aggregation / plain mean", 1.5, absolute="3.0 s / 2.0 s"),
+        row("25 MB: RoleML / NVFlare", 0.5, absolute="2.0 s / 4.0 s"),
+    ]
+    history = [
+        {"quick": False, "rows": {"deployed": outdated}},
+        {"quick": False, "rows": {"deployed": current}},
+        {"quick": True, "rows": {"deployed": outdated}},
+    ]
+    times = peer_plot.latest_times(history, peer_plot.ON_SITES)
+    assert times == {"25 MB": {"RoleML": 2.0, peer_plot.SECURE: 3.0, "NVFlare": 4.0}}
+
+
+def test_the_plot_of_the_saved_history_has_each_framework_and_workload(tmp_path: Path) -> None:
+    peer_plot.write_plot(bench.read_history(), tmp_path / "peers.svg")
+    drawn = (tmp_path / "peers.svg").read_text(encoding="utf-8")
+    for label in (*peer_plot.COLOURS, "25 MB", "lenet", "logistic"):
+        assert label in drawn
 
 
 def test_the_saved_history_can_be_read(tmp_path: Path) -> None:
