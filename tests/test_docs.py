@@ -113,6 +113,9 @@ WRITTEN_BY_READERS = {"my_roles.py", "screening.py", "train.py"}
 OF_OTHERS = {
     "TensorDataset",
     "PyDataset",
+    "AbstractIOReference",
+    "AMQPConnectorException",
+    "SelectorIOServicesAdapter",
     "AUC",
     "ClientApp",
     "DataLoader",

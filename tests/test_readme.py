@@ -67,6 +67,13 @@ def test_each_time_in_the_table_of_costs_is_in_the_measurements_that_its_row_lin
         assert shown <= set(seconds.findall(sections[anchor])), anchor
 
 
+def test_the_readmes_commands_for_sites_are_among_the_tested_ones_of_the_manual() -> None:
+    shown = set(command_lines(README, with_broker=True)) - set(commands("on RabbitMQ"))
+    pages = (DOCS / "get-started/real-sites.md", DOCS / "deploy/hub.md")
+    assert shown
+    assert shown <= {line for page in pages for line in command_lines(page)}
+
+
 class Terminal:
     """A shell on a terminal of normal width. ``text`` has all its output."""
 
@@ -298,14 +305,15 @@ def wait_for_offer(site: Path, number: int) -> None:
 @pytest.mark.cold_starts
 @pytest.mark.timeout(400)
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has network namespaces")
-def test_the_readme_trains_a_signed_model_at_three_sites(tmp_path: Path) -> None:
+def test_the_manual_trains_a_signed_model_at_three_sites(tmp_path: Path) -> None:
     """The commands are unchanged. Each machine is a network namespace, whose user has no privileges."""
-    lines = [line for line in command_lines(README, with_broker=True) if line not in commands("on RabbitMQ")]
+    page = DOCS / "get-started/real-sites.md"
+    lines = command_lines(page, with_broker=True)
     *preparations, hub, join, approve_statistics, approve_training = lines
     with Network(tmp_path) as network:
         laptop = network.add_hub()
         assert laptop.run("id -u") == "1000\n"
-        write_named_blocks(laptop.home, README)
+        write_named_blocks(laptop.home, page)
         for line in preparations:
             assert "warning" not in laptop.run(line)
         laptop.start(hub)
