@@ -13,6 +13,8 @@ from roleml.runs.account.stragglers import (
     trains_slowest,
     validations_of,
 )
+from roleml.runs.place import FLEET_COUNTS
+from roleml.runs.run import Run
 from roleml.runs.settings import settings
 from roleml.shared.accounting.notes import DOWNLOADING, UNANSWERED, UPLOADING
 from roleml.shared.collections.nested import value_at
@@ -21,8 +23,8 @@ from roleml.shared.collections.nested import value_at
 _LINE_SHARE = 0.4
 #: Compression is suggested for each direction that takes at least this share of a link's time.
 _DIRECTION_SHARE = 0.25
-#: With a smaller share of the clients in each round, many miss so many changes that they get whole models.
-_COHORT_SHARE = 0.5
+#: Four changes in int8 are as large as the model, so a client that trains less often saves little.
+_MIN_COHORT_SHARE = 0.25
 _VALIDATE_EVERY = 5
 
 
@@ -30,13 +32,13 @@ def speed_advice(
     account: StoredAccount,
     options: Mapping[str, Any],
     name_of: Callable[[str], str] = str,
-    config: Any = None,
+    run: Run | None = None,
 ) -> str:
     """Return a text such as "the line of north decides the rounds; try 'updates: int8'", or "".
 
     `options` are the recorded options of `train`. Trees, handwritten configurations, and architectures
     other than `server` and `hierarchy` may refuse these remedies, so they only get the finding.
-    `config` is the complete configuration, which names the class of the model.
+    `run` gives the kind of model, and says whether the run is open.
     """
     if not account.rounds or any(period.asynchronous for period in account.rounds):
         return ""
@@ -66,8 +68,8 @@ def speed_advice(
         if is_line and upload_s >= _DIRECTION_SHARE * line_s:
             changes += _smaller_updates(options)
         if is_line and download_s >= _DIRECTION_SHARE * line_s and rounds > 1:
-            changes += _smaller_downloads(account, options, config)
-        if is_line and rounds > 1 and not options.get("script"):
+            changes += _smaller_downloads(account, options, run)
+        if is_line and rounds > 1 and not options.get("script") and not _is_linear_fit(run):
             length = "local_steps" if options.get("local_steps") else "epochs"
             changes.append(f"fewer 'rounds' with more '{length}'")
 
@@ -81,8 +83,12 @@ def _is_client_in_hierarchy(account: StoredAccount, options: Mapping[str, Any], 
     """Return True if the run is a hierarchy, and the actor calls nobody, unlike an aggregator."""
     architecture = options.get("architecture")
     names = list(architecture) if isinstance(architecture, Mapping) else [architecture]
-    callers = {actor_of(period.source) for period in account.samples if period.kind == "call"}
-    return "hierarchy" in names and actor not in callers
+    return "hierarchy" in names and actor not in _callers(account)
+
+
+def _callers(account: StoredAccount) -> set[str]:
+    """Return the actors that have made calls: the server, and any aggregators."""
+    return {actor_of(period.source) for period in account.samples if period.kind == "call"}
 
 
 def _rounds_end_by_deadline(account: StoredAccount) -> bool:
@@ -114,21 +120,39 @@ def _smaller_updates(options: Mapping[str, Any]) -> Iterator[str]:
             yield "'{secure-sum: {bits: 32}}' in 'updates' if its lower 'limit' suffices"
 
 
-def _smaller_downloads(account: StoredAccount, options: Mapping[str, Any], config: Any) -> Iterator[str]:
-    """Yield the change that shrinks a run's downloads, unless they are compressed or it would save little."""
-    if options.get("downloads") or _has_small_cohorts(account, options):
+def _smaller_downloads(account: StoredAccount, options: Mapping[str, Any], run: Run | None) -> Iterator[str]:
+    """Yield the change that shrinks a run's downloads, unless it is rejected or would save little."""
+    is_open = run is not None and FLEET_COUNTS in run.details  # after a rest, a site gets the whole model
+    if options.get("downloads") or is_open or _is_linear_fit(run):
         return
-    model_classes = [each.value for each in settings(config) if each.names[-2:] == ("model", "class")]
-    if "estimator" in model_classes:
+    if _cohort_share(account, options) < _MIN_COHORT_SHARE:
+        return
+    if _model_setting(run, "class") == "estimator":
         yield "'downloads: int8' if the estimator has 'partial_fit'"
     else:
         yield "'downloads: int8'"
 
 
-def _has_small_cohorts(account: StoredAccount, options: Mapping[str, Any]) -> bool:
-    """Return True if `per_round`, a share or a number, leaves most of the clients out of each round."""
+def _cohort_share(account: StoredAccount, options: Mapping[str, Any]) -> float:
+    """Estimate the share of the clients that train in a round."""
     per_round = options.get("per_round")
-    if isinstance(per_round, int):
-        clients: int = options.get("clients") or len(account.callees)
-        return per_round < _COHORT_SHARE * clients
-    return isinstance(per_round, float) and per_round < _COHORT_SHARE
+    if not isinstance(per_round, int):
+        return per_round if isinstance(per_round, float) else 1.0
+    callers = _callers(account)
+    groups = max(1, len(callers) - 1)  # each caller but the server is an aggregator with its own cohort
+    called_clients = len(account.callees.keys() - callers)
+    clients: int = max(options.get("clients") or 1, called_clients)  # at a hub, the option is only a minimum
+    return per_round * groups / clients
+
+
+def _is_linear_fit(run: Run | None) -> bool:
+    """Return True for a model such as `LogisticRegression`, which a client fits whole in each round."""
+    return bool(_model_setting(run, "constructor_args", "consensus"))
+
+
+def _model_setting(run: Run | None, *keys: str) -> Any:
+    """Return a value from the configuration of a run's model, or None."""
+    for setting in settings(run and run.settings):
+        if setting.names[-2:] == ("impl", "model"):
+            return value_at(setting.value, *keys)
+    return None

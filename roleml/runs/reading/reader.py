@@ -135,7 +135,7 @@ class Run:
         elif self.outcome:
             slowest = slowest_line(self.account, self.notes.name_of, self.drawn_without_update)
             options = description.details.get(OPTIONS) or {}
-            advice = speed_advice(self.account, options, self.notes.name_of, description.settings)
+            advice = speed_advice(self.account, options, self.notes.name_of, description)
         return Interpretation(description, self.outcome, self.digest, self.notes, slowest, advice).result()
 
     @property

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from sklearn.linear_model import LogisticRegression
+from sklearn.linear_model import LogisticRegression, SGDClassifier
 
 from roleml import federated
 from roleml.library.recorder.accounts import Period
 from roleml.runs.account.advice import speed_advice
 from roleml.runs.account.stored import CalleeTimes, StoredAccount
 from roleml.runs.account.stragglers import slowest_line
+from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.reader import Run
+from roleml.runs.run import Run as RunMetadata
 from roleml.shared.accounting.notes import MEASUREMENT, Step
 
 OPTIONS = {"model": "mlp", "architecture": "server"}
@@ -56,9 +58,9 @@ def test_the_remedies_for_a_slow_upload_fit_the_run(options, remedy):
         ({"updates": "secure-sum"}, True),
         ({"architecture": "hierarchy"}, True),
         ({"per_round": 0.5}, True),
-        ({"per_round": 5}, True),
+        ({"per_round": 3, "clients": 10}, True),
         ({"per_round": 0.1}, False),
-        ({"per_round": 1}, False),
+        ({"per_round": 2, "clients": 2}, False),  # as a hub records them
         ({"per_round": 5, "clients": 100}, False),
         ({"downloads": "small"}, False),
         ({"architecture": "gossip"}, False),
@@ -71,14 +73,21 @@ def test_compressed_downloads_are_suggested_where_they_help(options, is_suggeste
     assert (DOWNLOADS in speed_advice(account, OPTIONS | options)) == is_suggested
 
 
+def test_an_open_run_is_not_advised_to_compress_downloads(tmp_path):
+    run = RunMetadata(tmp_path, "")
+    run.details[FLEET_COUNTS] = {}
+    account = StoredAccount(rounds_of(Step("north", "downloading", 50)))
+    assert speed_advice(account, OPTIONS, run=run) == f"{LINE}; try {LONGER}"
+
+
 def test_the_first_download_cannot_be_compressed():
     account = StoredAccount(rounds_of(Step("north", "downloading", 50))[:1])
     assert speed_advice(account, OPTIONS) == LINE
 
 
-def train_on_slow_downlinks(model, output, **options):
+def train_on_slow_downlinks(model, output, clients=2, **options):
     slow = {"devices": {"down_mbps": 0.005}, "clock": "virtual"}
-    federated.train(model, "digits", clients=2, rounds=5, output=output, quiet=True, **slow, **options)
+    federated.train(model, "digits", clients=clients, rounds=5, output=output, quiet=True, **slow, **options)
     return Run.read(output)
 
 
@@ -95,8 +104,22 @@ def test_following_the_advice_on_downloads_saves_simulated_time(tmp_path):
 @pytest.mark.slow
 @pytest.mark.posix
 def test_the_advice_on_downloads_says_what_an_estimator_needs(tmp_path):
-    run = train_on_slow_downlinks(LogisticRegression(), tmp_path / "run")
+    run = train_on_slow_downlinks(SGDClassifier(), tmp_path / "run")
     assert f"{DOWNLOADS} if the estimator has 'partial_fit'" in run.result.cost.advice
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_a_linear_fit_is_advised_neither_downloads_nor_epochs(tmp_path):
+    run = train_on_slow_downlinks(LogisticRegression(), tmp_path / "run")
+    assert run.result.cost.advice.endswith("decides the rounds")
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_the_advice_on_downloads_counts_the_cohorts_of_all_groups(tmp_path):
+    run = train_on_slow_downlinks("mlp", tmp_path / "run", clients=9, architecture="hierarchy", per_round=2)
+    assert DOWNLOADS in run.result.cost.advice
 
 
 @pytest.mark.parametrize("step", [Step("north", "training", 50), Step("north", "uploading", 0.5)])
