@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from matplotlib.axes import Axes
-from matplotlib.figure import Figure
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
 
 SECURE = "RoleML, secure aggregation"
 COLOURS = {
@@ -52,7 +52,7 @@ def latest_times(history: Sequence[Mapping[str, Any]], panel: Panel) -> Times:
             if match := re.fullmatch(pattern, row["name"]):
                 workload, *programs = match.groups()
                 labels = [LABELS.get(program, program) for program in programs]
-                seconds = map(float, re.findall(r"([\d.]+) s", row["absolute"]))
+                seconds = map(float, re.findall(r"([\d.]+) s", row["absolute"].replace(",", "")))
                 times.setdefault(workload, {}).update(zip(labels, seconds, strict=True))
     return times
 
@@ -70,13 +70,15 @@ def draw_bars(axes: Axes, times: Times) -> None:
     axes.set_yticks(range(len(times)), list(times))
     axes.invert_yaxis()
     axes.margins(x=0.12, y=0.02)
-    axes.set_xlabel("seconds (shorter is better)")
+    axes.set_xlabel("seconds (compare only within a group)")
     axes.spines[["top", "right"]].set_visible(False)
     axes.legend(loc="upper center", bbox_to_anchor=(0.45, -0.19), ncols=2, frameon=False)
 
 
 def write_plot(history: Sequence[Mapping[str, Any]], path: Path) -> None:
     """Save both panels as one image."""
+    from matplotlib.figure import Figure  # the extra `unit` does not install it
+
     figure = Figure(figsize=(9, 3.7), layout="constrained")
     for axes, panel in zip(figure.subplots(1, 2), (ON_SITES, SIMULATED), strict=True):
         draw_bars(axes, latest_times(history, panel))

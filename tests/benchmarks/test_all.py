@@ -105,6 +105,7 @@ def test_the_plot_takes_each_programs_seconds_from_the_last_full_run() -> None:
     assert times == {"25 MB": {"RoleML": 2.0, peer_plot.SECURE: 3.0, "NVFlare": 4.0}}
 
 
+@pytest.mark.extra
 def test_the_plot_of_the_saved_history_has_each_framework_and_workload(tmp_path: Path) -> None:
     peer_plot.write_plot(bench.read_history(), tmp_path / "peers.svg")
     drawn = (tmp_path / "peers.svg").read_text(encoding="utf-8")
