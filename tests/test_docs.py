@@ -148,7 +148,8 @@ OF_OTHERS = {
     "today",
 }
 #: test_readme.py and test_release.py run the README's examples, in new environments.
-WITH_CODE = [page for page in MANUAL if code_blocks(page, "python")]
+#: The code of real-sites.md needs a hub with sites, and test_readme.py runs it too.
+WITH_CODE = [page for page in MANUAL if code_blocks(page, "python") and page.name != "real-sites.md"]
 #: The commands of security.md need the administrator of a RabbitMQ, and test_readme.py runs them.
 WITH_COMMANDS = [page for page in MANUAL if commands_to_run(page) and page.name != "security.md"]
 #: The commands whose output on a page must be the real one.

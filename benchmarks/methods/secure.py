@@ -149,7 +149,7 @@ def main() -> None:
     for count in arguments.clients:
         names, full = [f"client{number}" for number in range(count)], count <= arguments.full
         print(f"| {count:,} | none | {plain(names)} |", flush=True)
-        cases = {"`secure-sum`": 0} | ({"`secure-sum`, a third leaves": count // 3} if full else {})
+        cases = {"`secure-sum`": 0} | ({"`secure-sum`, a third drop out": count // 3} if full else {})
         for case, leaving in cases.items():
             with tempfile.TemporaryDirectory() as folder:
                 measured = names if full else names[:10]

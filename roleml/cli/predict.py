@@ -45,7 +45,7 @@ def register(commands: Any) -> None:
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
     add("--model", help="the model that you trained, such as my_app.CNN")
     add("--trust-code", action="store_true", help="use the modules that your site has stored with the model")
-    add("--client", metavar="NAME", help="use this simulated client's personal or local model, as with ditto")
+    add("--client", metavar="NAME", help="use this simulated client's local model, as with fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")
     add("--id", metavar="COLUMN", help="column of the tables to print instead of the number of the row")
     parser.set_defaults(run=run)

@@ -162,7 +162,7 @@ class TrainKeywords(TypedDict, total=False):
     test: Any
     """the test set: a fraction of the samples, or a path (default: 0.2)."""
     validation: Any
-    """the validation set: a fraction of the samples, or a path (default: 0.1)."""
+    """the validation set, which selects the model: a fraction of the samples, or a path (default: 0.1)."""
     group: str | None
     """a column such as the patient; rows with the same value stay in one split."""
     time_column: str | None

@@ -1,6 +1,6 @@
 """The limits of input. They are above real use, and stop a mistake before it fills the memory.
 
-`docs/reference/guarantees.md` has the same table.
+`docs/reference/limits.md` has the same table.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from roleml.library.conductor.helpers import detect_templates
 from roleml.shared.limits import LIMITS, Limit, check_limit
 from roleml.shared.yaml_files import BrokenFileError, load_yaml, named_values
 
-PAGE = Path(__file__).parents[2] / "docs/reference/guarantees.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 
 
 @pytest.fixture(autouse=True)

@@ -87,7 +87,7 @@ class ReadOptions:
     validation: Annotated[
         Any,
         Option(
-            "the validation set: a fraction of the samples, or a path",
+            "the validation set, which selects the model: a fraction of the samples, or a path",
             group=HelpGroup.TESTING,
             in_tests="refused",
         ),
