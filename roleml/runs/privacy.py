@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 from roleml.library.conductor.helpers import unescaped
 from roleml.names import SHORT_NAMES
 from roleml.runs.folder import holds_run
-from roleml.runs.run import Run
+from roleml.runs.run import Run, role_configs
 from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
@@ -133,12 +132,12 @@ def _single_run_guarantee(run: Run) -> Guarantee | None:
     epsilon = value_at(run.result, "epsilon")
     if not isinstance(epsilon, int | float):
         return None
-    for role in _role_configs(run):
+    for role in role_configs(run):
         for step in value_at(role, "options", "updates") or ():
             noise = value_at(step, "noise")
             if isinstance(noise, Mapping):
                 return Guarantee(epsilon, noise.get("delta", _DEFAULT_DELTA), "clients")
-    for role in _role_configs(run):
+    for role in role_configs(run):
         if value_at(role, "class") in ("record-trainer", SHORT_NAMES["record-trainer"]):
             return Guarantee(epsilon, value_at(role, "options", "delta") or _DEFAULT_DELTA, "records")
     return None
@@ -146,15 +145,8 @@ def _single_run_guarantee(run: Run) -> Guarantee | None:
 
 def _initial_model_file(run: Run) -> Path | None:
     """Return the file from which a run loaded its initial model (the option `start_from`), or None."""
-    for model in (value_at(role, "impl", "model") for role in _role_configs(run)):
+    for model in (value_at(role, "impl", "model") for role in role_configs(run)):
         file = value_at(model, "constructor", "options", "file") or value_at(model, "deserializer_source")
         if isinstance(file, str):
             return Path(os.path.abspath(unescaped(file)))
     return None
-
-
-def _role_configs(run: Run) -> Iterator[Any]:
-    """Yield the configuration of each role in a run's settings."""
-    for roles in (value_at(run.settings, "roles") or {}).values():
-        if isinstance(roles, Mapping):
-            yield from roles.values()

@@ -14,8 +14,7 @@ from roleml.runs.account.stragglers import (
     validations_of,
 )
 from roleml.runs.place import FLEET_COUNTS
-from roleml.runs.run import Run
-from roleml.runs.settings import settings
+from roleml.runs.run import Run, role_configs
 from roleml.shared.accounting.notes import DOWNLOADING, UNANSWERED, UPLOADING
 from roleml.shared.collections.nested import value_at
 
@@ -152,7 +151,9 @@ def _is_linear_fit(run: Run | None) -> bool:
 
 def _model_setting(run: Run | None, *keys: str) -> Any:
     """Return a value from the configuration of a run's model, or None."""
-    for setting in settings(run and run.settings):
-        if setting.names[-2:] == ("impl", "model"):
-            return value_at(setting.value, *keys)
+    if run is None:
+        return None
+    for role in role_configs(run):
+        if model := value_at(role, "impl", "model"):
+            return value_at(model, *keys)
     return None
