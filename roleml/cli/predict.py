@@ -43,7 +43,7 @@ def register(commands: Any) -> None:
     add = parser.add_argument
     add("folder", metavar="RUN", help="folder or id of a run, 'last', or a site's delivered/USER/NAME")
     add("sources", metavar="DATA", nargs="+", help="tables, image files, or folders of images")
-    add("--model", help="the model that you trained, such as my_app.CNN")
+    add("--model", help="your custom model, as in training, such as my_app.CNN")
     add("--trust-code", action="store_true", help="use the modules that your site has stored with the model")
     add("--client", metavar="NAME", help="use this simulated client's local model, as with fedbn or ditto")
     add("--proba", action="store_true", help="add a column with the probability of each class")

@@ -1,4 +1,4 @@
-"""The actions of RabbitMQ's management pages on a running application: see docs/reference/management-ui.md.
+"""The actions of RabbitMQ's management UI on a running application: see docs/reference/management-ui.md.
 
 CI has one action of each kind. `make faults` has all, on a single node and on a cluster.
 """
