@@ -381,12 +381,15 @@ def test_links_between_pages_are_valid() -> None:
             assert not anchor or anchor in anchors_of(target), f"{page.name} links to {name}#{anchor}"
 
 
-def test_only_the_page_on_pre_releases_names_releases_by_their_commits() -> None:
+def test_only_the_pages_on_upgrading_name_releases_by_their_commits() -> None:
     commits = [release[:7] for release in RELEASES]
     pages = [*PAGES, *API_PAGES, *ROOT.glob("*.md"), *ROOT.glob("b*/*.md")]
     pages += [*EXAMPLE_PAGES, *ROOT.glob("roleml/**/*.md")]
     naming = {page.name for page in pages if re.search("|".join(commits), page.read_text(encoding="utf-8"))}
-    assert naming == {"pre-releases.md"}
+    assert naming == {"pre-releases.md", "upgrading.md"}
+    upgrading = (ROOT / "docs/reference/upgrading.md").read_text(encoding="utf-8")
+    numbered_releases = RELEASES[RELEASES.index("bb80bcb1") :]
+    assert [release for release in RELEASES if release in upgrading] == list(numbered_releases)
 
 
 def test_the_pages_that_messages_and_comments_name_exist() -> None:

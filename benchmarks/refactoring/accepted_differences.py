@@ -26,33 +26,7 @@ class Accepted:
 
 
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = [
-    Accepted(
-        runs=["algorithm/fedbn"],
-        values=["model.safetensors/*", "result/*"],
-        test="tests/federated/test_chosen_round.py::test_the_weights_are_those_of_a_run_that_stops_at_the_named_round",
-    ),
-    Accepted(
-        runs=["model/lasso", "model/poisson", "model/poisson-approximate", "resumed/lasso"],
-        values=["model.npz/*", "rounds/*", "result/*"],
-        test="tests/federated/test_solver.py::test_a_short_run_on_similar_clients_is_as_good_as_the_mean_of_their_fits",
-    ),
-    Accepted(
-        runs=["predictions/logistic"],
-        values=["loaded options/C"],
-        test="tests/library/models/test_estimator_options.py::test_a_loaded_estimator_has_its_options",
-    ),
-    Accepted(
-        runs=["stream/growing"],
-        values=["model.safetensors/*", "rounds/*", "result/*", "caveats/*"],
-        test="tests/federated/test_changing_streams.py::test_a_client_weighs_as_much_as_its_last_epoch",
-    ),
-    Accepted(
-        runs=["stream/slow"],
-        values=["model.safetensors/*", "rounds/*", "result/*", "caveats/*", "roles", "roles/*/in_steps"],
-        test="tests/federated/test_changing_streams.py::test_a_slow_endless_stream_is_read_in_steps_with_a_warning",
-    ),
-]
+ACCEPTED: list[Accepted] = []
 
 
 def report_unaccepted(

@@ -41,6 +41,7 @@ KNOWN_SCORES = {
     "8cd27e4": ("33384f8/fedavg/run", "0.8194"),
     "2fab5f2": ("2fab5f2/runs/sites", "0.07055"),
     "bb80bcb1": ("bb80bcb/runs/lasso-complete", "0.9567"),
+    "5bfe1437": ("5bfe143/runs/empty-complete", "0.5173"),
 }
 #: styles, scripts, a line that 8cd27e4 does not have, and the version in the caveat on FedBN's two rounds
 NOT_COMPARED = re.compile(

@@ -88,16 +88,16 @@ OPENED = [
     ("bb80bcb", "downloads groups nesterov solver lasso"),
     ("bb80bcb", "fedper ditto stored jittered"),
     ("bb80bcb", "predictors answers caveats listing"),
+    ("5bfe143", "growing slow lasso personal last"),
+    ("5bfe143", "empty answers predictors caveats listing delivered"),
 ]
 OPENED_WITH_SECRETS = [
     ("5c1518a", "keys hub"),
     ("a1609ed", "records hub"),
     ("8cd27e4", "records hub"),
     ("bb80bcb", "endpoint hub"),
+    ("5bfe143", "audit_logs hub"),
 ]
-#: The only difference that a sample may report. This one repeats a FedBN run whose models joined two rounds,
-#: and gets the loss of the last round.
-CORRECTED = {("bb80bcb", "hub"): r"hub/losses/2 is 0\.620[56]\d*, and was 0\.7014\d*"}
 
 
 @pytest.mark.slow
@@ -119,8 +119,8 @@ def check_samples(folder: Path, names: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     command = [sys.executable, folder / "open.py", *names.split()]
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
-    expected = [CORRECTED.get((folder.name, name), f"{name}: right") for name in names.split()]
-    assert re.fullmatch("\n".join(expected), done.stdout.strip()), done.stdout + done.stderr
+    expected = [f"{name}: right" for name in names.split()]
+    assert done.stdout.strip().splitlines() == expected, done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("version", FOLDERS[2:])

@@ -131,7 +131,7 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"whole answers", "deliver_as", "open runs"}
+UNRELEASED: set[str] = set()
 
 
 @pytest.fixture(autouse=True)
