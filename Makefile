@@ -23,7 +23,7 @@ ARGS     ?=
 # What `make unit` runs by default: the runtime and the library, with one call of `federated.train` for each architecture.
 # It leaves out the folders whose tests run whole studies.
 TESTS    := tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
-UNIT     := --hypothesis-profile quick -m "not broker and not slow and not extra" --cold-starts
+UNIT     := --hypothesis-profile quick -m "not broker and not slow and not extra and not long" --cold-starts
 # The folder of Wine and of CPython for Windows.
 WINDOWS  ?= .venv-windows
 # What runs with other versions than the pinned ones.
@@ -39,7 +39,7 @@ BIN      := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo unit check test test-code test-system test-gpu test-windows combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
+.PHONY: help demo unit check test test-code test-system test-long test-gpu test-windows combinations mutants test-newest test-oldest test-part test-brokers update release faults histories soak compose fuzz broker browser bubblewrap node lint lint-node format examples bench papers docs notebook schema clean
 
 help: ## show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -53,17 +53,20 @@ unit: $(VENV)/.unit ## the quick tests, while you write: no broker, browser or t
 
 # tests/conftest.py says which tests have the mark `system`.
 test-code: $(VENV)/.compiled ## the tests that call RoleML from Python, also with torch
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system" $(ARGS)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not system and not long" $(ARGS)
 
 test-system: $(VENV)/.compiled broker browser bubblewrap node ## the tests that start brokers, programs or a browser
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m system $(ARGS)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "system and not long" $(ARGS)
+
+test-long: $(VENV)/.compiled broker browser bubblewrap node ## weekly, and before a release: the further rows of large matrices, and older releases (half an hour)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long $(ARGS)
 
 # The linters run beside pytest. If one of the two fails, the other still runs. The output of the linters comes last, and
 # only if they fail, so that it does not hide the tests that needed a second try.
 define lint_and_test
 @$(MAKE) --no-print-directory lint >$(VENV)/lint.log 2>&1 & \
 $(MAKE) --no-print-directory --silent $(VENV)/.compiled; \
-$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(1) $(ARGS); tests=$$?; \
+$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not long" $(1) $(ARGS); tests=$$?; \
 wait $$! || { cat $(VENV)/lint.log; exit 1; }; echo "make lint has passed"; exit $$tests
 endef
 

@@ -52,7 +52,7 @@ jobs:
       # UNIT and TESTS of the Makefile
       - run: >-
           python -m pytest --numprocesses 3
-          --hypothesis-profile quick -m "not broker and not slow and not extra" --cold-starts
+          --hypothesis-profile quick -m "not broker and not slow and not extra and not long" --cold-starts
           tests/shared tests/messaging tests/core tests/library --ignore=tests/library/secure --ignore=tests/library/analytics
 
   full:
