@@ -46,8 +46,8 @@ from roleml.library.models.optimizers import STEP_OPTIONS
 from roleml.library.models.parameters import size_of
 from roleml.library.prediction.client_weights import clients_file, stored_clients
 from roleml.library.prediction.saved import needs_model
+from roleml.library.rounds.clients.participation import Participation
 from roleml.library.rounds.metrics import CLIENTS
-from roleml.library.rounds.participation import Participation
 from roleml.library.scoring.tally import Tally
 from roleml.library.trees.forest import Forest
 from roleml.library.updates.pipeline import read_steps

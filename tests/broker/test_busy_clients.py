@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from roleml.core.role.elements import ElementImplementation
-from roleml.library.rounds import answers
+from roleml.library.rounds.clients import answers
 from tests.actors import DEADLINE_S, Actors, Gate, wait_until
 from tests.broker.double.server import BrokerDouble
 from tests.faults.proxy import Proxy

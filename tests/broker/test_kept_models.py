@@ -14,9 +14,9 @@ from roleml.core.actor.kept_payloads import KEEP, REFERENCE, KeptPayload, Payloa
 from roleml.core.actor.meter import counting
 from roleml.core.role.exceptions import ChannelNotFoundError, HandlerError
 from roleml.core.status import StatusError
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.late_answers import LateAnswers
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.sent_models import _with_reference
+from roleml.library.rounds.transfers.sent_models import _with_reference
 from roleml.library.secure.messages import request_digest
 from roleml.messaging.codec import Codec, classes
 from roleml.messaging.exceptions import DecodeError
@@ -78,7 +78,7 @@ class Server:
 
 @pytest.fixture
 def server(broker_url: str, actors: Actors, monkeypatch: pytest.MonkeyPatch) -> Server:
-    monkeypatch.setattr("roleml.library.rounds.sent_models._FIRST_REPLY_S", 30.0)
+    monkeypatch.setattr("roleml.library.rounds.transfers.sent_models._FIRST_REPLY_S", 30.0)
     actors.broker = broker_url
     return Server(actors)
 

@@ -16,10 +16,10 @@ from roleml.core.actor.kept_payloads import REFERENCE
 from roleml.core.actor.meter import counting
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.models.entries import Entries
-from roleml.library.rounds.change_history import model_digest
-from roleml.library.rounds.model_version import ModelVersion
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.server_downloads import ChangeRecorder
+from roleml.library.rounds.transfers.change_history import model_digest
+from roleml.library.rounds.transfers.model_version import ModelVersion
 from roleml.library.secure.messages import request_digest
 from roleml.library.trainers.local_training import LocalTrainer
 from roleml.library.updates.downloads import Downloads, read_downloads

@@ -23,7 +23,7 @@ from examples.tools.table import ACCURACY, EXAMPLES, EXAMPLES_FOLDER, Example, m
 from examples.tools.table import run as run_example
 from roleml.core.role.elements import ElementImplementation
 from roleml.library.conductor.peers import PeersConductor
-from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.clients.answers import Answer
 from roleml.simulation import Experiment, Outcome, run
 from tests.actors import Actors
 from tests.examples import workload

@@ -45,7 +45,7 @@ WRITE = "roleml.core.actor.checkpoints:Checkpoints._write"
 ANSWER = "roleml.messaging.server:Server._answer_value"
 ROUND = "roleml.library.federated.coordinator:FLCoordinator._round"
 TELL = "roleml.library.federated.coordinator:FLCoordinator._tell"
-ASK = "roleml.library.rounds.answers:Answers.ask"
+ASK = "roleml.library.rounds.clients.answers:Answers.ask"
 TAKE = "roleml.messaging.mailbox:Mailbox._take_answer"
 
 #: the actor that is ended, the moment in words, and the point

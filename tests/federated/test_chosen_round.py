@@ -14,7 +14,7 @@ from roleml import federated
 from roleml.experiments.short_form.choices import methods
 from roleml.library.algorithms import ALGORITHMS, Algorithm
 from roleml.library.caveats import CaveatKind
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.results.stopping import Goal
 from roleml.runs.reading.reader import Reader
 
 pytestmark = pytest.mark.extra

@@ -14,7 +14,7 @@ from roleml.cli.main import main
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
 from roleml.library.algorithms import FedBN
-from roleml.library.rounds import personal_models
+from roleml.library.rounds.results import personal_models
 
 pytestmark = pytest.mark.extra
 

@@ -10,7 +10,7 @@ import pytest
 
 from roleml import federated
 from roleml.core.role.exceptions import HandlerError
-from roleml.library.rounds import pings
+from roleml.library.rounds.clients import pings
 
 COUNTING = """
 import os, sys

@@ -21,7 +21,7 @@ from roleml.hub.execution.format_survey import FormatDescriber
 from roleml.library.data import read
 from roleml.library.frameworks.lightning.model import LightningModel
 from roleml.library.models.torch.wrapped import ModuleModel
-from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.trainers.local_testing import restoring_model
 from roleml.messaging.codec import Codec
 from tests.frameworks import lightning_models as mine

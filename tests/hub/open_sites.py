@@ -17,7 +17,7 @@ from roleml.hub.execution import fleet_facts
 from roleml.hub.execution.process import RunProcess
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import FLOORS
-from roleml.library.rounds import rotation
+from roleml.library.rounds.clients import rotation
 from roleml.runs.reading.reader import Run
 from tests.actors import DEADLINE_S, in_thread
 from tests.hub.sites import Seen, Sites

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from roleml import federated, runs
-from roleml.library.rounds.stopping import Progress
+from roleml.library.rounds.results.stopping import Progress
 from roleml.runs.compare.recorded_run import read_run
 from roleml.shared.intervals import ENDS
 

@@ -19,7 +19,7 @@ from roleml.core.builders.errors import ConfigError
 from roleml.core.context import Context, RoleInstanceID
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.library.conductor import Conductor
-from roleml.library.rounds.presence import Clients
+from roleml.library.rounds.clients.presence import Clients
 from roleml.simulation import Experiment, Outcome, run
 from roleml.simulation.actors import dormant
 from tests.actors import wait_until

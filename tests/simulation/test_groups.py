@@ -25,7 +25,7 @@ from roleml.library.algorithms import Algorithm
 from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.models.torch import sharing
 from roleml.library.models.torch.classification import SimpleTorchXYModel
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.step import Stage, Step
 from roleml.shared.executors import ElasticPool, shared_pool

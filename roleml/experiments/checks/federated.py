@@ -28,12 +28,12 @@ from roleml.library.mergers.robust import (
     TrimmedMean,
     merger_factory,
 )
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.clients.presence import CLIENT
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.merger_rules import conflict_with_steps, sparse_update_warning
 from roleml.library.rounds.metrics import CLIENTS, mode_of, plain_name
-from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.presence import CLIENT
 from roleml.library.rounds.schedules import Schedule
+from roleml.library.rounds.sums.merger_rules import conflict_with_steps, sparse_update_warning
 from roleml.library.scoring.tally import SCORES
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.updates.downloads import read_downloads

@@ -13,8 +13,8 @@ from roleml.hub.common.open_runs import cohort_size
 from roleml.hub.common.submission import Study
 from roleml.library.analytics.server import TableServer
 from roleml.library.caveats import SiteAbsence
+from roleml.library.rounds.clients.rotation import Rotation, RotationSizes
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.rotation import Rotation, RotationSizes
 
 #: The hub's news about the fleet are read at most once in this time.
 FRESH_S = 0.25

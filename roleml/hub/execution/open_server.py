@@ -19,7 +19,7 @@ from roleml.hub.site_rules.caveats import trained_row_caveats
 from roleml.library.caveats import Caveat
 from roleml.library.recorder.logs import LogLine
 from roleml.library.recorder.recording import Recording
-from roleml.library.rounds.rotation import Rotation
+from roleml.library.rounds.clients.rotation import Rotation
 from roleml.runs.place import FLEET_COUNTS
 from roleml.runs.reading.reader import Reader
 from roleml.shared.units import counted

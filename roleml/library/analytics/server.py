@@ -20,10 +20,10 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.metrics import Metrics
 from roleml.core.role.types import Message
 from roleml.library.analytics.integers import Array, unpack
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.presence import CLIENT
-from roleml.library.rounds.rotation import LARGEST_GROUP, Fleet, Rotation, RotationSizes
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.clients.presence import CLIENT
+from roleml.library.rounds.clients.rotation import LARGEST_GROUP, Fleet, Rotation, RotationSizes
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline, read_steps
 from roleml.shared.deadline import Deadline

@@ -16,7 +16,7 @@ from roleml.core.role.channels import Task
 from roleml.library.analytics.server import TableServer
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.floors import floors
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.secure.role import Summand
 from roleml.library.updates.pipeline import Pipeline
 

@@ -18,11 +18,11 @@ from roleml.library.architectures.turns import Turns
 from roleml.library.mergers.robust import least_models
 from roleml.library.models.arrays import named
 from roleml.library.models.parameters import apply_change
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.participation import UnreachableQuorumError
-from roleml.library.rounds.rotation import LOOK_S, NO_SAMPLES, Rotation
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.participation import UnreachableQuorumError
+from roleml.library.rounds.clients.rotation import LOOK_S, NO_SAMPLES, Rotation
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
 from roleml.shared.options import Option

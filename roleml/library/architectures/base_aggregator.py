@@ -15,13 +15,13 @@ from roleml.library.declarations import may_be_edited
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.model_version import pass_changes_on
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.server_downloads import downloads_for
+from roleml.library.rounds.sums.partial_sum import PartialSum
+from roleml.library.rounds.transfers.model_version import pass_changes_on
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.downloads import Lost, with_lost
 from roleml.library.updates.sender import Sender

@@ -19,7 +19,7 @@ from roleml.library.architectures.peer_observer import trainer_of
 from roleml.library.architectures.round_peer import RoundObserver
 from roleml.library.architectures.turn_observer import TurnObserver
 from roleml.library.architectures.turns import Turns
-from roleml.library.rounds.answers import Answer, messages_for
+from roleml.library.rounds.clients.answers import Answer, messages_for
 from roleml.library.rounds.round import Round
 
 

@@ -18,7 +18,7 @@ from roleml.core.role.channels import Service, Task
 from roleml.core.role.exceptions import ChannelNotFoundError, RoleInteractionError
 from roleml.core.role.types import TaskInvocation
 from roleml.library.architectures.round_peer import OfferingPeer
-from roleml.library.rounds.participation import answers_needed
+from roleml.library.rounds.clients.participation import answers_needed
 
 
 class ReleasedPeer(OfferingPeer):

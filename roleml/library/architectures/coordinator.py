@@ -17,22 +17,22 @@ from roleml.library.declarations import declared
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.aggregation import Aggregation, Group
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.applied_options import OptionCheck, applied_options
-from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.metrics import Mode
-from roleml.library.rounds.participation import (
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.participation import (
     Participation,
     UnreachableQuorumError,
     give_up_after_many_outages,
     why_clients_may_be_late,
 )
-from roleml.library.rounds.pool import warn_that_all_failed
-from roleml.library.rounds.presence import LOOK_EVERY_S
+from roleml.library.rounds.clients.pool import warn_that_all_failed
+from roleml.library.rounds.clients.presence import LOOK_EVERY_S
+from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.metrics import Mode
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import RoundRunner
 from roleml.library.rounds.schedules import Schedule
-from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.trainers.current_client import round_hint
 from roleml.library.trainers.seeding import LIKE_THE_SERVER
 from roleml.library.updates.step import Cohort

@@ -28,8 +28,8 @@ from roleml.library.architectures.hierarchy_groups import aggregators_per_level,
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import least_models
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.server_downloads import downloads_for, share_changes
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps

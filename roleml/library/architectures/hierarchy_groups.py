@@ -9,7 +9,7 @@ from typing import Any
 
 from roleml.core.context import check_name
 from roleml.library.architectures.setup import ClientNames
-from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.clients.participation import Participation
 from roleml.shared.errors import option_error
 from roleml.shared.units import counted
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.participation import Participation, answers_needed
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.participation import Participation, answers_needed
 from roleml.library.rounds.quorum import AnswerCount
 
 

@@ -17,7 +17,6 @@ from roleml.library.models.arrays import as_array, is_numeric, named
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.peers.consensus import spread
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.evaluation import Evaluation
 from roleml.library.rounds.metrics import (
     CLIENTS,
     DISTANCE,
@@ -29,9 +28,10 @@ from roleml.library.rounds.metrics import (
     summary,
     worst_clients,
 )
-from roleml.library.rounds.personal_models import OwnModels
+from roleml.library.rounds.results.evaluation import Evaluation
+from roleml.library.rounds.results.personal_models import OwnModels
+from roleml.library.rounds.results.stopping import Best, Progress
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.stopping import Best, Progress
 
 #: the most models of clients that are tested on the observer's data: in a round, and for the result
 SAMPLE = 32

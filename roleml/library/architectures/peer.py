@@ -14,7 +14,7 @@ from roleml.library.architectures.graphs import neighbours_in
 from roleml.library.mergers.robust import merger_factory
 from roleml.library.models.entries import Entries
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.accounting.scopes import measuring
 

@@ -12,10 +12,10 @@ from roleml.core.role.types import Message
 from roleml.library.architectures.observer import Observer
 from roleml.library.architectures.peer import PEER
 from roleml.library.models.disk_copies import copy_to_disk
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.results.stopping import Progress
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.stopping import Progress
 from roleml.shared.accounting.scopes import measuring
 
 

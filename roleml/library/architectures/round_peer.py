@@ -17,8 +17,8 @@ from roleml.library.architectures.peer import BasePeer, GraphPeer, PeerModels
 from roleml.library.architectures.peer_observer import PeerObserver, trainer_of
 from roleml.library.declarations import declared
 from roleml.library.models.disk_copies import copy_to_disk
-from roleml.library.rounds.answers import messages_for
-from roleml.library.rounds.participation import answers_needed
+from roleml.library.rounds.clients.answers import messages_for
+from roleml.library.rounds.clients.participation import answers_needed
 from roleml.library.rounds.quorum import AnswerCount
 from roleml.library.rounds.round import Round
 from roleml.shared.accounting.scopes import measuring

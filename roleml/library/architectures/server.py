@@ -12,7 +12,7 @@ from typing import Any
 from roleml.library.architectures.base import FEATURES, Architecture, RoundShape
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.mergers.robust import MultiKrum, merger_factory
-from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.clients.participation import Participation
 from roleml.shared.errors import option_error
 from roleml.shared.shares import share_of
 

@@ -14,7 +14,7 @@ from roleml.library.architectures.round_peer import RoundObserver, RoundPeer
 from roleml.library.architectures.setup import ClientNames, Setup
 from roleml.library.architectures.turn_observer import TurnObserver
 from roleml.library.mergers.robust import least_models
-from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.clients.participation import Participation
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error

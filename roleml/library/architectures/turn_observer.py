@@ -18,9 +18,9 @@ from roleml.core.role.types import Message
 from roleml.library.architectures.active_peer import MOST_SILENT_TURNS
 from roleml.library.architectures.peer_observer import PeerObserver, trainer_of
 from roleml.library.architectures.turns import Turns
-from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.results.stopping import Progress
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.stopping import Progress
 from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
 

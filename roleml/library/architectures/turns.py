@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
 from roleml.library.architectures.coordinator import Coordinator
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.rotation import Rotation
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.clients.rotation import Rotation
 from roleml.library.rounds.round import Round
 from roleml.shared.deadline import Deadline
 

@@ -26,8 +26,8 @@ from roleml.library.mergers.server import (
 )
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import has_nan
-from roleml.library.rounds.answers import messages_for
-from roleml.library.rounds.merger_rules import merger_conflict
+from roleml.library.rounds.clients.answers import messages_for
+from roleml.library.rounds.sums.merger_rules import merger_conflict
 from roleml.library.updates.merger import UnpackingMerger
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.collections.merger import DictKeyValueMerger, as_kv_merger

@@ -22,11 +22,11 @@ from roleml.library.federated.server_roles import AGGREGATOR, ServerRoles
 from roleml.library.models.entries import Entries
 from roleml.library.models.parameters import non_finite_names
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.masked_sum import MaskedSum
+from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.metrics import USUAL, Mode, plain_name
-from roleml.library.rounds.partial_sum import PartialSum
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.masked_sum import MaskedSum
+from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.library.updates.pipeline import Pipeline
 from roleml.shared.suggestions import did_you_mean
 

@@ -17,17 +17,17 @@ from roleml.library.federated.compat import AggregateProtocol, guess_mode
 from roleml.library.federated.server_roles import ServerRoles
 from roleml.library.models.parameters import views_of
 from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.clients.deadline import RoundDeadline
+from roleml.library.rounds.clients.participation import require_count_or_share, why_clients_may_be_late
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.clients.rotation import Rotation
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.deadline import RoundDeadline
 from roleml.library.rounds.metrics import Mode, mode_of
-from roleml.library.rounds.participation import require_count_or_share, why_clients_may_be_late
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.rotation import Rotation
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.schedules import Schedule, ScheduledNumber
 from roleml.library.rounds.selection import release_dropouts
 from roleml.library.rounds.server_downloads import downloads_for
-from roleml.library.rounds.stopping import Goal, Progress
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 

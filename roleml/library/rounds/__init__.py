@@ -16,14 +16,14 @@ from roleml.exports import export_lazily
 if TYPE_CHECKING:
     from roleml.core.actor.meter import counting, restore_caused_bytes
     from roleml.library.rounds.aggregation import Aggregation
-    from roleml.library.rounds.answers import Answer, Answers, messages_for
-    from roleml.library.rounds.partial_sum import PartialSum
-    from roleml.library.rounds.participation import Participation, answers_needed
-    from roleml.library.rounds.pool import ClientPool
+    from roleml.library.rounds.clients.answers import Answer, Answers, messages_for
+    from roleml.library.rounds.clients.participation import Participation, answers_needed
+    from roleml.library.rounds.clients.pool import ClientPool
     from roleml.library.rounds.quorum import AnswerCount
     from roleml.library.rounds.round import Round
     from roleml.library.rounds.runner import RoundRunner
-    from roleml.library.rounds.secure_sums import SecureSums
+    from roleml.library.rounds.sums.partial_sum import PartialSum
+    from roleml.library.rounds.sums.secure_sums import SecureSums
     from roleml.library.secure.messages import ForgeryError, TooFewClientsError
     from roleml.library.secure.role import Summand
 

@@ -13,17 +13,17 @@ from roleml.library.mergers.server import ServerOptimizer, make_optimizer
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.models.frozen import changed_frozen_error
 from roleml.library.models.parameters import params_to_read, validate_update
-from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
-from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
-from roleml.library.rounds.masked_sum import MaskedSum
-from roleml.library.rounds.merger_rules import conflict_with_steps
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.round import Round
 from roleml.library.rounds.runner import Group as Group  # noqa: PLC0414  # released here
 from roleml.library.rounds.runner import RoundRunner
-from roleml.library.rounds.secure_sums import SecureSums
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.sums.aggregator import Aggregator, LocalAggregator
+from roleml.library.rounds.sums.changed_frozen import CHANGED_FROZEN
+from roleml.library.rounds.sums.masked_sum import MaskedSum
+from roleml.library.rounds.sums.merger_rules import conflict_with_steps
+from roleml.library.rounds.sums.partial_sum import PartialSum
+from roleml.library.rounds.sums.secure_sums import SecureSums
+from roleml.library.rounds.sums.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error

@@ -8,9 +8,9 @@ from typing import Any
 
 from roleml.core.role.base import Role
 from roleml.library.models.entries import digest_of
-from roleml.library.rounds.answers import called_tasks
-from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.presence import Clients
+from roleml.library.rounds.clients.answers import called_tasks
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.clients.presence import Clients
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Stage

@@ -7,11 +7,11 @@ weight: see `PartialSum.add`. After that round, its task is cancelled.
 
 from __future__ import annotations
 
-from roleml.library.rounds.answers import Answers
-from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.grouped_sums import GroupedSums
-from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.clients.answers import Answers
+from roleml.library.rounds.clients.deadline import RoundDeadline
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.grouped_sums import GroupedSums
+from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.shared.deadline import Deadline
 
 

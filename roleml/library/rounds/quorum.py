@@ -7,13 +7,13 @@ from contextlib import contextmanager
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
-from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.backend import is_summed
-from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.grouped_sums import GroupedSums
+from roleml.library.rounds.clients.answers import Answer, Answers
+from roleml.library.rounds.clients.deadline import RoundDeadline
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.late_answers import LateAnswers
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.sums.grouped_sums import GroupedSums
+from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.shared.deadline import Deadline
 
 

@@ -18,20 +18,17 @@ from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.declarations import declared
 from roleml.library.mergers.server import ServerOptimizer
-from roleml.library.rounds.absences import LONG_WAIT_S, Absences
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.backend import Messages
-from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.grouped_sums import GroupedSums
+from roleml.library.rounds.clients.absences import LONG_WAIT_S, Absences
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.deadline import RoundDeadline
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.clients.rotation import Rotation
 from roleml.library.rounds.late_answers import LateAnswers
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.participation import Participation
-from roleml.library.rounds.pool import ClientPool
 from roleml.library.rounds.quorum import AnswerCount, Quorum, answers_until
-from roleml.library.rounds.rotation import Rotation
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.secure_sums import SecureSums
 from roleml.library.rounds.selection import (
     Selector,
     draw_up_to,
@@ -39,6 +36,9 @@ from roleml.library.rounds.selection import (
     select_from_groups,
     select_from_pool,
 )
+from roleml.library.rounds.sums.grouped_sums import GroupedSums
+from roleml.library.rounds.sums.partial_sum import PartialSum
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.updates.step import Cohort
 
 Group = tuple[Any, Collection[RoleInstanceID]]

@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.rounds.absences import Absences
-from roleml.library.rounds.grouped_sums import GroupedSums
+from roleml.library.rounds.clients.absences import Absences
+from roleml.library.rounds.clients.rotation import NO_SAMPLES, Rotation
 from roleml.library.rounds.quorum import Quorum
-from roleml.library.rounds.rotation import NO_SAMPLES, Rotation
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.grouped_sums import GroupedSums
 from roleml.shared.deadline import Deadline
 
 #: A function that draws clients. It gets the args of the service `select-client`, such as `count`.

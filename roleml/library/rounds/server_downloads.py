@@ -7,10 +7,10 @@ from typing import Any
 
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
-from roleml.library.rounds.change_history import ChangeHistory, Link, model_digest
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.sent_models import KeptModels
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.sums.server_step import ServerStep
+from roleml.library.rounds.transfers.change_history import ChangeHistory, Link, model_digest
+from roleml.library.rounds.transfers.sent_models import KeptModels
 from roleml.library.updates.downloads import Downloads, read_downloads
 from roleml.library.updates.model_change import ModelChange
 from roleml.shared.accounting.payloads import payload_bytes

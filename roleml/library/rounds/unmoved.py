@@ -10,7 +10,7 @@ from roleml.library.models.arrays import as_array, is_float, named
 from roleml.library.models.entries import digest_of
 from roleml.library.models.parameters import params_to_read
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.sums.server_step import ServerStep
 from roleml.library.updates.step import Stage
 from roleml.shared.units import some_of
 

@@ -13,8 +13,8 @@ from roleml.core.role.channels import ROUND_HINT, Task
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
+from roleml.library.rounds.results.stopping import Best, Goal, Progress
 from roleml.library.rounds.schedules import Schedule, is_on_demand, needs_function
-from roleml.library.rounds.stopping import Best, Goal, Progress
 from roleml.library.rounds.validation_data import validation_data
 from roleml.library.scoring.tally import Tally
 from roleml.library.trainers.epoch import EpochTrainer

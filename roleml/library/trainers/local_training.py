@@ -35,8 +35,8 @@ from roleml.library.models.entries import Entries
 from roleml.library.models.frozen import changed_frozen_error, frozen_weights_of
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.models.turns import on_device
-from roleml.library.rounds.changed_frozen import CHANGED_FROZEN
-from roleml.library.rounds.model_version import permit_steps
+from roleml.library.rounds.sums.changed_frozen import CHANGED_FROZEN
+from roleml.library.rounds.transfers.model_version import permit_steps
 from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.device_turns import train_with_algorithm, turn_for_epochs
 from roleml.library.trainers.local_steps import ChosenBatches, DataPosition, split_steps

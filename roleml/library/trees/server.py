@@ -18,7 +18,7 @@ from roleml.library.analytics.integers import Array, unpack
 from roleml.library.analytics.server import TableServer
 from roleml.library.recorder.entries import untested_values
 from roleml.library.rounds.metrics import mode_of, of_part
-from roleml.library.rounds.stopping import Best, Goal, Progress
+from roleml.library.rounds.results.stopping import Best, Goal, Progress
 from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.trees.agreement import agree, check_columns
 from roleml.library.trees.forest import Forest

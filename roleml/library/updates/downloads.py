@@ -1,7 +1,7 @@
 """The option `downloads`: a server's model moves only by changes that can be sent compressed.
 
 This module decides which model a round has. That never depends on the model that a client holds.
-`roleml.library.rounds.sent_models` decides whether a client gets the changes or the whole model.
+`roleml.library.rounds.transfers.sent_models` decides whether a client gets the changes or the whole model.
 
 Tang et al., "DoubleSqueeze: Parallel Stochastic Gradient Descent with Double-Pass Error-Compensated
 Compression", ICML 2019 (arXiv:1905.05957).

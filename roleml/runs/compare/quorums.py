@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from roleml.library.rounds.participation import Participation, at_least_in_force
+from roleml.library.rounds.clients.participation import Participation, at_least_in_force
 from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.compat import round_shape_by_name
 from roleml.runs.options import OPTIONS, ROUND_SHAPE

@@ -15,7 +15,7 @@ from roleml.library.recorder.entries import (
     RECORD,
 )
 from roleml.library.rounds.metrics import MODES, OWN, Mode, for_model, mode_of
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.results.stopping import Goal
 from roleml.runs.finding import find_folder, runs_in
 from roleml.runs.folder import CONFIG, OUTCOME
 from roleml.runs.natural_order import in_order

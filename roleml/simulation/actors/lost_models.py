@@ -7,7 +7,7 @@ from roleml.core.actor.kept_payloads import NOT_KEPT
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.core.status import StatusError
-from roleml.library.rounds.sent_models import MODEL
+from roleml.library.rounds.transfers.sent_models import MODEL
 from roleml.messaging.account import Serving
 from roleml.messaging.envelope import Kind
 from roleml.messaging.server import Job, Request

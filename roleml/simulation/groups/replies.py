@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from roleml.core.context import RoleInstanceID
-from roleml.library.rounds.answers import Answer
+from roleml.library.rounds.clients.answers import Answer
 from roleml.shared.executors import shared_pool
 from roleml.simulation.groups.loops import ClientOutcome
 from roleml.simulation.groups.roster import Roster
@@ -16,7 +16,7 @@ from roleml.simulation.groups.states import StateExporter
 from roleml.simulation.groups.tasks import ClientTask
 
 if TYPE_CHECKING:
-    from roleml.library.rounds.partial_sum import PartialSum
+    from roleml.library.rounds.sums.partial_sum import PartialSum
 
 #: On one core, smaller answers wait for the next reply: adding them in a row is faster than between
 #: trainings. With more cores, the others would be idle meanwhile.

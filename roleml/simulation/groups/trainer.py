@@ -97,7 +97,7 @@ class GroupTrainer(Role):
             requests: for each client, its name, the name of its role, its args, and an index of `payloads`.
             terms: for the indices whose updates may come back as one sum, see `PartialSum.from_terms`.
         """
-        from roleml.library.rounds.partial_sum import PartialSum  # needs NumPy
+        from roleml.library.rounds.sums.partial_sum import PartialSum  # needs NumPy
 
         if self.states and self.states.folder and not key:  # a lost sum could not be made again
             terms = {}

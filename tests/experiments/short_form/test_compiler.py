@@ -141,7 +141,7 @@ def test_a_score_of_another_task_is_refused(options, error):
 def test_a_start_from_a_failed_run_gets_a_warning(monkeypatch, capsys):
     options = {"clients": 2, "rounds": 1}
     with monkeypatch.context() as patched:
-        patched.setattr("roleml.library.rounds.partial_sum.PartialSum.next_model", lambda *_: 1 / 0)
+        patched.setattr("roleml.library.rounds.sums.partial_sum.PartialSum.next_model", lambda *_: 1 / 0)
         with pytest.raises(HandlerError):
             federated.train("mlp", "t.csv", output="first", quiet=True, **options)
     federated.train("mlp", "t.csv", start_from="first", **options)

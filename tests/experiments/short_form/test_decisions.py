@@ -25,8 +25,8 @@ from roleml.library.data.common.schema import Schema
 from roleml.library.data.data import read
 from roleml.library.data.splits import parts as parts_module
 from roleml.library.floors import Floors
-from roleml.library.rounds import stored_scores
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.results import stored_scores
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.shared.usage import CommandError
 from roleml.simulation.sweep.plan import planned
 

@@ -15,7 +15,7 @@ from roleml.hub.at_user.submitting import Preparation
 from roleml.hub.common.messages import DeviceView, Overview
 from roleml.hub.common.open_runs import LARGEST_SUM, cohort_size
 from roleml.hub.common.submission import Submission
-from roleml.library.rounds.rotation import LARGEST_GROUP
+from roleml.library.rounds.clients.rotation import LARGEST_GROUP
 from roleml.library.secure.graph import COMPLETE_UP_TO
 from roleml.runs.settings import replaced
 from roleml.shared.collections.nested import value_at

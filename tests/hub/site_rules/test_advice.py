@@ -29,7 +29,7 @@ hub_without_floors = test_architectures.hub_without_floors
 OWN_ROLES = """
 import roleml.essentials as rml
 from roleml.core.role.types import Message
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.secure.role import Summand
 
 class Server(rml.Role):

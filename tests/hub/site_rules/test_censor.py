@@ -17,7 +17,7 @@ from roleml.hub.common.messages import Activity, CheckIn
 from roleml.hub.site_rules import censor as module
 from roleml.hub.site_rules.censor import Censor, public_check_in
 from roleml.hub.site_rules.tracebacks import ErrorLog
-from roleml.library.rounds.sent_models import _REFUSALS
+from roleml.library.rounds.transfers.sent_models import _REFUSALS
 from roleml.messaging.codec import Codec
 from roleml.messaging.envelope import Answer, Envelope, Kind
 

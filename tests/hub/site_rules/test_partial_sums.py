@@ -14,7 +14,7 @@ from roleml.hub.site_rules.rules import SAFE_RULES
 from roleml.library import floors
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.recorder.entries import RECORD, RecordReader
-from roleml.library.rounds.pool import ClientPool
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.trees.server import TreeServer
 from roleml.runs.reading.reader import Reader

@@ -45,7 +45,7 @@ def restarting(study: Any, phase: str, monkeypatch: pytest.MonkeyPatch) -> Any:
 def test_a_restarted_device_does_not_change_the_result(
     clinics: Any, monkeypatch: pytest.MonkeyPatch, phase: str, at_least: int, waits: bool
 ) -> None:
-    monkeypatch.setattr("roleml.library.rounds.answers.ASK_AGAIN_S", 0.02)
+    monkeypatch.setattr("roleml.library.rounds.clients.answers.ASK_AGAIN_S", 0.02)
     whole, study = (clinics(SERVERS[phase](), TABLES) for _ in range(2))
     study.server.rely_on_devices(at_least, waits=waits)
     results = [whole.run(), restarting(study, phase, monkeypatch)]

@@ -11,10 +11,10 @@ import pytest
 
 from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
-from roleml.library.rounds import answers as answers_module
-from roleml.library.rounds import presence as clients_module
-from roleml.library.rounds.answers import Answers, messages_for
-from roleml.library.rounds.presence import Clients
+from roleml.library.rounds.clients import answers as answers_module
+from roleml.library.rounds.clients import presence as clients_module
+from roleml.library.rounds.clients.answers import Answers, messages_for
+from roleml.library.rounds.clients.presence import Clients
 from roleml.messaging.exceptions import MsgConnectionError
 from roleml.shared.deadline import Deadline
 from tests.actors import at

@@ -13,7 +13,7 @@ import pytest
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.library.federated.compat import Neighbours
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.scoring.tally import Tally
 from tests.actors import at
 

@@ -15,7 +15,7 @@ from roleml.library.federated.aggregator import CollectiveAggregator, WeightedCo
 from roleml.library.mergers.numpy import ArrayDictAverager, WeightedArrayDictAverager
 from roleml.library.mergers.robust import MultiKrum
 from roleml.library.mergers.server import FedAvgM
-from roleml.library.rounds.stopping import Progress
+from roleml.library.rounds.results.stopping import Progress
 from roleml.library.trainers.epoch import EpochTrainer
 from tests.actors import Gate, wait_until
 

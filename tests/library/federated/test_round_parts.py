@@ -10,10 +10,10 @@ import pytest
 import torch
 
 from roleml.library.models.parameters import apply_change, size_of, validate_update
-from roleml.library.rounds.deadline import RoundDeadline
+from roleml.library.rounds.clients.deadline import RoundDeadline
 from roleml.library.rounds.metrics import checked_test, mode_of, summary
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.schedules import Schedule
-from roleml.library.rounds.stopping import Goal, Progress
 
 MODEL = {"w": np.zeros((2, 3), np.float32), "b": np.zeros(3, np.float32), "seen": np.array(0)}
 

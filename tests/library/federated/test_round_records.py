@@ -15,11 +15,11 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import Algorithm
 from roleml.library.federated.compat import Merging, SummedMerging
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.evaluation import Measuring
-from roleml.library.rounds.masked_sum import ATTEMPTS
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.secure_sums import Total
+from roleml.library.rounds.sums.masked_sum import ATTEMPTS
+from roleml.library.rounds.sums.secure_sums import Total
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort

@@ -21,10 +21,10 @@ from roleml.library.mergers.numpy import (
     WeightedArrayDictAverager,
 )
 from roleml.library.mergers.robust import CoordinateMedian
-from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.partial_sum import PartialSum
-from roleml.library.rounds.presence import Clients
-from roleml.library.rounds.stopping import leave_best_so_far
+from roleml.library.rounds.clients.deadline import RoundDeadline
+from roleml.library.rounds.clients.presence import Clients
+from roleml.library.rounds.results.stopping import leave_best_so_far
+from roleml.library.rounds.sums.partial_sum import PartialSum
 from roleml.shared.executors import shared_pool, waiting
 from tests.actors import DEADLINE_S, Gate, wait_until
 from tests.library.conftest import Caller

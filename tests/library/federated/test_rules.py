@@ -14,9 +14,8 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.types import Message
 from roleml.library.algorithms import FedBN, LocalTraining, Scaffold, make_algorithm, near
 from roleml.library.federated.coordinator import FLCoordinator
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.deadline import RoundDeadline
-from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.deadline import RoundDeadline
 from roleml.library.rounds.metrics import (
     failed_loss,
     lower_is_better,
@@ -25,10 +24,11 @@ from roleml.library.rounds.metrics import (
     plain_name,
     summary,
 )
+from roleml.library.rounds.results.evaluation import Measuring
+from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.schedules import Schedule
-from roleml.library.rounds.secure_sums import checked_receipt
-from roleml.library.rounds.stopping import Goal, Progress
+from roleml.library.rounds.sums.secure_sums import checked_receipt
 from roleml.library.secure.messages import KEY_BYTES, Field, PublicKeys, Receipt
 from roleml.library.secure.vector import BITS
 from tests.actors import at

@@ -11,9 +11,9 @@ import pytest
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.evaluation import Measuring
-from roleml.library.rounds.stopping import Goal, Progress, leave_best_so_far
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.results.evaluation import Measuring
+from roleml.library.rounds.results.stopping import Goal, Progress, leave_best_so_far
 from roleml.library.scoring.tally import Tally
 
 ACCURACY = Goal("clients.accuracy")

@@ -14,7 +14,7 @@ from roleml.library.federated.configurator import ClientConfigurator
 from roleml.library.federated.coordinator import FLCoordinator
 from roleml.library.federated.selector import ClientSelector
 from roleml.library.mergers.numpy import WeightedArrayDictAverager
-from roleml.library.rounds.rotation import RotationSizes
+from roleml.library.rounds.clients.rotation import RotationSizes
 from roleml.library.trainers.epoch import EpochTrainer
 from tests.actors import DEADLINE_S, Actors, Probe, at, in_thread
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from roleml.library.rounds.change_history import MOST_LINKS, ChangeHistory, Link
-from roleml.library.rounds.model_version import ModelVersion
-from roleml.library.rounds.sent_models import KEPT_MODELS, KeptModels
+from roleml.library.rounds.transfers.change_history import MOST_LINKS, ChangeHistory, Link
+from roleml.library.rounds.transfers.model_version import ModelVersion
+from roleml.library.rounds.transfers.sent_models import KEPT_MODELS, KeptModels
 from tests.actors import at
 
 

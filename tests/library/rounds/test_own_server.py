@@ -10,7 +10,7 @@ import pytest
 
 from roleml.core.role.exceptions import TaskCancelledError
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.evaluation import Evaluation
+from roleml.library.rounds.results.evaluation import Evaluation
 from roleml.library.trainers.epoch import EpochTrainer
 from roleml.library.trainers.local_training import LocalTrainer
 from roleml.library.updates.step import Cohort

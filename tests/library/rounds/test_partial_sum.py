@@ -13,8 +13,8 @@ import pytest
 from roleml.core.role.exceptions import HandlerError
 from roleml.library.mergers.robust import CoordinateMedian
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.evaluation import Evaluation
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.results.evaluation import Evaluation
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.messaging.codec import Codec

@@ -16,8 +16,10 @@ from roleml.library.analytics import server as table_server
 from roleml.library.analytics.table import incomplete_tables, read_columns
 from roleml.library.architectures import asynchronous
 from roleml.library.floors import FLOORS, Floors, impose
-from roleml.library.rounds import coordinating, rotation, sampled_evaluation
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds import coordinating
+from roleml.library.rounds.clients import rotation
+from roleml.library.rounds.results import sampled_evaluation
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.statistics.roles import StatisticsClient, StatisticsServer
 from roleml.runs.statistics.text import notes
 from tests.actors import DEADLINE_S, in_thread, wait_until

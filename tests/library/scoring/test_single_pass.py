@@ -19,7 +19,7 @@ from roleml import federated
 from roleml.hub.at_user.needed_features import needed_features
 from roleml.library.models.torch.wrapped import ModuleModel
 from roleml.library.rounds.coordinating import BaseCoordinator
-from roleml.library.rounds.evaluation import Evaluation, Measuring
+from roleml.library.rounds.results.evaluation import Evaluation, Measuring
 from roleml.library.scoring.tally import OF_NUMBERS, Tally
 
 IDENTITY = SimpleNamespace(scores=lambda x: x)

@@ -13,7 +13,7 @@ from sklearn.metrics import r2_score
 
 from roleml import federated
 from roleml.library.data.data import read
-from roleml.library.rounds.evaluation import Measuring
+from roleml.library.rounds.results.evaluation import Measuring
 from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import intervals_of
 from roleml.shared.intervals import of_share, over_seeds, student

@@ -12,7 +12,9 @@ from tests.actors import Actors
 
 @pytest.fixture
 def actors(monkeypatch: pytest.MonkeyPatch) -> Iterator[Actors]:
-    monkeypatch.setattr("roleml.library.rounds.answers.MAYBE_BUSY_S", math.inf)  # a lost client is dead
+    monkeypatch.setattr(
+        "roleml.library.rounds.clients.answers.MAYBE_BUSY_S", math.inf
+    )  # a lost client is dead
     yield (actors := Actors())
     actors.stop()
 

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 import roleml.essentials as rml
-from roleml.library.rounds.answers import Answer, Answers
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.clients.answers import Answer, Answers
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.shared.deadline import Deadline
 from tests.actors import DEADLINE_S, Actors, in_thread, wait_until
 from tests.faults.proxy import Proxy
@@ -73,7 +73,7 @@ def test_a_client_whose_line_is_reset_stays_in_the_sum_and_in_the_test(
 def test_a_test_goes_on_without_a_client_that_does_not_return(
     actors: Actors, line: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("roleml.library.rounds.pool.RETURN_S", 0.1)
+    monkeypatch.setattr("roleml.library.rounds.clients.pool.RETURN_S", 0.1)
     study = Study(actors, [], wait_for_lost=True, min_clients=4, evaluate_every=1)
     cut_in("test", study, line)
     study.run()

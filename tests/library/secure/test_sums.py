@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import roleml.essentials as rml
-from roleml.library.rounds.secure_sums import SecureSums
+from roleml.library.rounds.sums.secure_sums import SecureSums
 from roleml.library.secure.messages import TooFewClientsError, least_threshold
 from roleml.library.secure.role import Summand
 from roleml.library.secure.server import ServerSide

@@ -44,10 +44,10 @@ from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.elements import with_restoring
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.prediction.client_weights import OWN_MODELS, PERSONAL_MODELS
-from roleml.library.rounds.personal_models import PersonalModels
+from roleml.library.rounds.results.personal_models import PersonalModels
+from roleml.library.rounds.results.solver import MOST_ROUNDS
+from roleml.library.rounds.results.stopping import require_known_direction
 from roleml.library.rounds.schedules import is_on_demand, needs_function
-from roleml.library.rounds.solver import MOST_ROUNDS
-from roleml.library.rounds.stopping import require_known_direction
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.runs.folder import IN_RUN
 from roleml.runs.notes import RunNotes

@@ -18,7 +18,7 @@ from roleml.library.conductor.helpers import match_actors
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.rounds.applied_options import withheld
-from roleml.library.rounds.baselines import ALONE, POOLED
+from roleml.library.rounds.results.baselines import ALONE, POOLED
 from roleml.library.trainers.alone import LoneTrainer
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at

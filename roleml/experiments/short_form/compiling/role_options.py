@@ -10,8 +10,8 @@ from roleml.experiments.short_form.choices.resolved import Choices
 from roleml.experiments.short_form.compiling.data_facts import DataFacts
 from roleml.library.frameworks.table import framework_of
 from roleml.library.mergers.robust import least_models, merger_factory
-from roleml.library.rounds.merger_rules import conflict_with_steps
-from roleml.library.rounds.participation import Participation
+from roleml.library.rounds.clients.participation import Participation
+from roleml.library.rounds.sums.merger_rules import conflict_with_steps
 from roleml.library.updates.pipeline import Pipeline, read_steps
 from roleml.shared.errors import option_error
 

@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from roleml.library.rounds.cost import Cost
 from roleml.library.rounds.metrics import (
     CLIENTS,
     DETAILS,
@@ -22,6 +21,7 @@ from roleml.library.rounds.metrics import (
     plain_name,
     summary,
 )
+from roleml.library.rounds.results.cost import Cost
 from roleml.shared.errors import option_error
 from roleml.shared.suggestions import did_you_mean
 

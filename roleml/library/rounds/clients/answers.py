@@ -17,7 +17,7 @@ from roleml.core.role.exceptions import HandlerError
 from roleml.core.role.helpers import check_cancelled
 from roleml.core.role.types import Message
 from roleml.library.rounds.backend import BatchCall, Invocation, backend_of
-from roleml.library.rounds.sent_models import SentModels, is_loss
+from roleml.library.rounds.transfers.sent_models import SentModels, is_loss
 from roleml.messaging.cancellation import current_cancellation
 from roleml.shared.deadline import Deadline
 from roleml.shared.executors import waiting

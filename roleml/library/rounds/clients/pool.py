@@ -14,11 +14,11 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
-from roleml.library.rounds.answers import RETURN_S, Answer, Answers
 from roleml.library.rounds.backend import Messages
-from roleml.library.rounds.pings import Pings
-from roleml.library.rounds.presence import CLIENT, Clients
-from roleml.library.rounds.sent_models import KeptModels, SentModels, broker_mailbox
+from roleml.library.rounds.clients.answers import RETURN_S, Answer, Answers
+from roleml.library.rounds.clients.pings import Pings
+from roleml.library.rounds.clients.presence import CLIENT, Clients
+from roleml.library.rounds.transfers.sent_models import KeptModels, SentModels, broker_mailbox
 from roleml.messaging.mailbox import Mailbox
 from roleml.shared.deadline import Deadline
 from roleml.shared.errors import option_error
@@ -194,7 +194,7 @@ class _PoolAnswers(Answers):
         if not isinstance(mailbox, Mailbox):
             return None
         if kept.sends_changes:
-            from roleml.library.rounds.sent_changes import SentChanges  # needs NumPy
+            from roleml.library.rounds.transfers.sent_changes import SentChanges  # needs NumPy
 
             return SentChanges(self._role, self._channel, mailbox, kept)
         return SentModels(self._role, self._channel, mailbox, kept) if mailbox.transport.keeps_tasks else None

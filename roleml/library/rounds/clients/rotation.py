@@ -23,9 +23,9 @@ from typing import Protocol
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
-from roleml.library.rounds.participation import UnreachableQuorumError
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.presence import CLIENT, START_S
+from roleml.library.rounds.clients.participation import UnreachableQuorumError
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.clients.presence import CLIENT, START_S
 from roleml.shared.units import counted
 
 #: the name of the clients' role at each site

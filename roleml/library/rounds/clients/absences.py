@@ -6,8 +6,8 @@ import math
 import time
 
 from roleml.core.role.base import Role
-from roleml.library.rounds.participation import UnreachableQuorumError
-from roleml.library.rounds.presence import LOOK_EVERY_S, Clients
+from roleml.library.rounds.clients.participation import UnreachableQuorumError
+from roleml.library.rounds.clients.presence import LOOK_EVERY_S, Clients
 from roleml.shared.waiting import poll_s
 
 #: A round that waits longer than this for absent clients causes a warning.

@@ -21,14 +21,14 @@ from roleml.library.models.entries import Entries, digest_of, integers_in
 from roleml.library.models.frozen import changed_frozen_error, first_frozen_values
 from roleml.library.models.optimizers import LOCAL_STEPS
 from roleml.library.models.parameters import apply_change, has_nan, is_unchanged, validate_update
-from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
-from roleml.library.rounds.answers import Answer, messages_for
 from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.backend import Summed, backend_of, is_summed
-from roleml.library.rounds.changed_frozen import CHANGED_FROZEN, mean_of_changed
+from roleml.library.rounds.clients.answers import Answer, messages_for
 from roleml.library.rounds.metrics import as_number, failed_loss, sample_count
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.sums.aggregator import Aggregator, LocalAggregator
+from roleml.library.rounds.sums.changed_frozen import CHANGED_FROZEN, mean_of_changed
+from roleml.library.rounds.sums.server_step import ServerStep
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.step import Cohort
 from roleml.shared.accounting.payloads import payload_bytes

@@ -6,7 +6,7 @@ A client that has not taken a cancelled call is behind, since it still has to do
 its next call, it gets a small probe. When it answers that, its line is free, and the call follows if it is
 still open. So the models of missed rounds do not pile up.
 
-With the option `downloads`, clients keep each model: see `roleml.library.rounds.sent_changes`.
+With the option `downloads`, clients keep each model: see `roleml.library.rounds.transfers.sent_changes`.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from roleml.core.role.types import Message
 from roleml.core.status import StatusError
 from roleml.library.rounds import backend
 from roleml.library.rounds.backend import Messages, Notify, backend_of
-from roleml.library.rounds.change_history import ChangeHistory, Link
-from roleml.library.rounds.digest_exchange import DigestExchange, Digests
+from roleml.library.rounds.transfers.change_history import ChangeHistory, Link
+from roleml.library.rounds.transfers.digest_exchange import DigestExchange, Digests
 from roleml.messaging.envelope import Kind
 from roleml.messaging.exceptions import DecodeError, InvocationRefusedError, MsgConnectionError
 from roleml.messaging.mailbox import Mailbox

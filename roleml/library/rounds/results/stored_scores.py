@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from roleml.library.rounds.stopping import Best, Goal, Progress, Tests
+from roleml.library.rounds.results.stopping import Best, Goal, Progress, Tests
 from roleml.shared.build import build_id
 
 #: the metrics of a model, and the tests of the clients that have measured it

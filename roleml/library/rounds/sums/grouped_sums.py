@@ -7,10 +7,10 @@ from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.types import Message
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.backend import Messages
-from roleml.library.rounds.partial_sum import PartialSum
+from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.partial_sum import PartialSum
 
 
 class GroupedSums:

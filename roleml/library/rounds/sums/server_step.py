@@ -20,9 +20,9 @@ from roleml.library.algorithms import Algorithm
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import Entries, restore_integer_type
 from roleml.library.models.frozen import first_frozen_values
-from roleml.library.rounds.aggregator import Aggregator, LocalAggregator
 from roleml.library.rounds.applied_options import applied_options
 from roleml.library.rounds.round import Round
+from roleml.library.rounds.sums.aggregator import Aggregator, LocalAggregator
 from roleml.library.updates.pipeline import Pipeline
 
 

@@ -14,15 +14,15 @@ from roleml.core.actor.kept_payloads import REFERENCE, PayloadVersion, replace_p
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.types import Message
-from roleml.library.rounds.change_history import (
+from roleml.library.rounds.transfers.change_history import (
     MOST_LINKS,
     Link,
     links_between,
     model_digest,
     with_containers,
 )
-from roleml.library.rounds.digest_exchange import are_digests
-from roleml.library.rounds.sent_models import MODEL, KeptModels
+from roleml.library.rounds.transfers.digest_exchange import are_digests
+from roleml.library.rounds.transfers.sent_models import MODEL, KeptModels
 from roleml.library.updates.model_change import changed_model
 from roleml.library.updates.pipeline import StepSpec
 from roleml.messaging.codec import Body, Codec, register_dataclass

@@ -13,11 +13,11 @@ from roleml.core.role.types import Message
 from roleml.library.floors import floors, state_file
 from roleml.library.models.arrays import named
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.evaluation import Evaluation
-from roleml.library.rounds.rotation import LARGEST_GROUP, Rotation
-from roleml.library.rounds.secure_sums import SecureSums, Total
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.rotation import LARGEST_GROUP, Rotation
+from roleml.library.rounds.results.evaluation import Evaluation
+from roleml.library.rounds.results.stopping import Goal
+from roleml.library.rounds.sums.secure_sums import SecureSums, Total
 from roleml.library.scoring.tally import OF_NUMBERS
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import Arrays

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.role.base import Role
-from roleml.library.rounds.answers import Answer, Answers
 from roleml.library.rounds.backend import backend_of
+from roleml.library.rounds.clients.answers import Answer, Answers
 from roleml.shared.deadline import Deadline
 
 #: the time from a call to the first ping; each further ping doubles the time since the call

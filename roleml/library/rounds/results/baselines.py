@@ -12,9 +12,9 @@ from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
 from roleml.library.models.frozen import frozen_weights_of
 from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.metrics import checked_test, plain_name
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.stopping import Goal
+from roleml.library.rounds.results.stopping import Goal
 from roleml.library.scoring.tally import Tally
 from roleml.shared.errors import option_error
 

@@ -17,9 +17,9 @@ from roleml.core.role.base import Role
 from roleml.core.role.channels import MemberChange
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.rounds.answers import Answer, Answers
-from roleml.library.rounds.pool import ClientPool
-from roleml.library.rounds.sent_models import broker_mailbox
+from roleml.library.rounds.clients.answers import Answer, Answers
+from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.transfers.sent_models import broker_mailbox
 from roleml.library.secure.messages import (
     KEY_BYTES,
     Alarm,

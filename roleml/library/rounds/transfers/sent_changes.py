@@ -20,9 +20,9 @@ from roleml.core.role.base import Role
 from roleml.core.role.types import Message
 from roleml.library.rounds import backend
 from roleml.library.rounds.backend import Messages, Notify
-from roleml.library.rounds.change_history import ChangeHistory, Link, model_digest, plain_containers
-from roleml.library.rounds.model_version import ModelVersion
-from roleml.library.rounds.sent_models import (
+from roleml.library.rounds.transfers.change_history import ChangeHistory, Link, model_digest, plain_containers
+from roleml.library.rounds.transfers.model_version import ModelVersion
+from roleml.library.rounds.transfers.sent_models import (
     CANNOT_DECODE,
     LACKS_MODEL,
     MODEL,

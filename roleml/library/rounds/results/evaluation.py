@@ -17,8 +17,8 @@ from roleml.library.data.generic.counting import Passes, shown_pass
 from roleml.library.models.arrays import named
 from roleml.library.models.observed import is_read_on_demand
 from roleml.library.rounds.aggregation import Aggregation
-from roleml.library.rounds.answers import Answer
 from roleml.library.rounds.backend import backend_of
+from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.metrics import (
     CLIENTS,
     as_number,
@@ -29,9 +29,9 @@ from roleml.library.rounds.metrics import (
     summary,
     worst_clients,
 )
+from roleml.library.rounds.results.stopping import Goal, Progress, Tests
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.secure_sums import SecureSums, checked_receipt
-from roleml.library.rounds.stopping import Goal, Progress, Tests
+from roleml.library.rounds.sums.secure_sums import SecureSums, checked_receipt
 from roleml.library.scoring.by_client import ScoresByClient
 from roleml.library.scoring.partial_sums import guarded_scores
 from roleml.library.scoring.single_pass import ScoredTest

@@ -8,13 +8,13 @@ from typing import Any
 from roleml.core.logs import warn_once
 from roleml.library.models.arrays import named
 from roleml.library.models.entries import integers_in
-from roleml.library.rounds.aggregator import Aggregator
-from roleml.library.rounds.answers import Answer
-from roleml.library.rounds.partial_sum import PartialSum, count_without_meter
-from roleml.library.rounds.participation import give_up_after_many_outages
+from roleml.library.rounds.clients.answers import Answer
+from roleml.library.rounds.clients.participation import give_up_after_many_outages
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.secure_sums import SecureSums, Total, checked_receipt
-from roleml.library.rounds.server_step import ServerStep
+from roleml.library.rounds.sums.aggregator import Aggregator
+from roleml.library.rounds.sums.partial_sum import PartialSum, count_without_meter
+from roleml.library.rounds.sums.secure_sums import SecureSums, Total, checked_receipt
+from roleml.library.rounds.sums.server_step import ServerStep
 from roleml.library.secure.means import SAMPLES, means_of
 from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import fields_of

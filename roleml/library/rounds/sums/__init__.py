@@ -1,0 +1,1 @@
+"""The way from the clients' answers to the next model."""
