@@ -193,6 +193,14 @@ def test_unlisted_names_can_be_imported_and_are_not_in_the_reference() -> None:
     assert [name for name in UNLISTED if f"[`{name}`]" in pages] == []
 
 
+@pytest.mark.parametrize(
+    "member", ["draw_clients_from", "forget_former_clients", "rotation", "take_from", "without_turn"]
+)
+def test_members_that_only_serve_the_hub_are_not_in_the_reference(member: str) -> None:
+    pages = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/reference/api/*.md"))
+    assert f"- `{member}" not in pages
+
+
 def test_the_package_has_its_version_and_log_level() -> None:
     import logging
 

@@ -81,6 +81,8 @@ DESCRIBED_ELSEWHERE = {
     "roleml.kits.workload": "Dataset, DatasetView, TestableModel, TrainableModel, XYDataset",
     "roleml.library.rounds": "LocalTrainer, Request, Round",
 }
+#: Members of public classes that only serve the hub. They keep working, but the reference leaves them out.
+UNLISTED_MEMBERS = ("draw_clients_from", "forget_former_clients", "rotation", "take_from", "without_turn")
 
 LINE_LENGTH = 100
 WRITTEN = "<!-- written by `make schema` from the exports of the packages -->"
@@ -180,9 +182,10 @@ def autodoc_page(page: str) -> str:
     for package in packages:
         links = [source_link(*each) for each in listed_definitions(package).items()]
         excluded = sorted(UNLISTED.intersection(exported_names(package)))
+        excluded += UNLISTED_MEMBERS
         if package in DESCRIBED_ELSEWHERE:
             excluded.append(DESCRIBED_ELSEWHERE[package])
-        more_options = f"   :exclude-members: {', '.join(excluded)}\n" if excluded else ""
+        more_options = f"   :exclude-members: {', '.join(excluded)}\n"
         text += AUTODOC_SECTION.format(package=package, names=",\n".join(links), more_options=more_options)
     return text
 
@@ -242,7 +245,8 @@ def class_paragraphs(cls: Definition) -> Iterator[str]:
     for owner in (each for each in lineage if each not in described_elsewhere):
         for name, member in (instance_attributes(owner) | members_of(owner)).items():
             is_new_method = isinstance(member.node, ast.FunctionDef) and name not in inherited
-            if not name.startswith("_") and (member.docstring or is_new_method or is_enum):
+            is_listed = not name.startswith("_") and name not in UNLISTED_MEMBERS
+            if is_listed and (member.docstring or is_new_method or is_enum):
                 items.setdefault(name, member_item(member))
     yield "\n".join(items.values())
 

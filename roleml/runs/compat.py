@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from roleml.library.recorder.entries import Entry
+from roleml.runs.config_reader import options_of, type_of
 from roleml.runs.run import EARLIER_LOSSES, Run, has_first_guesses
 from roleml.runs.settings import settings
 from roleml.shared.collections.nested import value_at
@@ -141,8 +142,8 @@ def _loss_is_in_target_unit(result: Any, loss: str) -> bool:
 
 def round_shape_by_name(architecture: Any) -> str:
     """Return the `RoundShape` of a run that has not stored it. This never imports a user's class."""
-    name = str(value_at(architecture, "type") or architecture).lower()
-    if value_at(architecture, "options", "mode") == "push":
+    name = type_of(architecture)
+    if options_of(architecture).get("mode") == "push":
         return "turns"
     shapes = {"server": "star", "hierarchy": "groups", "gossip": "neighbours"}
     return shapes.get(name, "own" if "." in name else "")

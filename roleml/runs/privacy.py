@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
 from roleml.library.conductor.helpers import unescaped
-from roleml.names import SHORT_NAMES
+from roleml.runs.config_reader import (
+    DEFAULT_DELTA,
+    element_of,
+    find_step,
+    is_class,
+    options_of,
+    roles_in,
+    steps_of,
+)
 from roleml.runs.folder import holds_run
-from roleml.runs.run import Run, role_configs
+from roleml.runs.run import Run
 from roleml.shared.collections.nested import value_at
 from roleml.shared.usage import CommandError
 
@@ -20,8 +27,6 @@ from roleml.shared.usage import CommandError
 MODEL_EPSILON = "model_epsilon"
 _DETAILS_KEY = "privacy"
 _MODEL_FILES = ("model.safetensors", "model.npz")
-#: the default of the step `noise`, and of `RecordTrainer`
-_DEFAULT_DELTA = 1e-5
 
 
 @dataclass(frozen=True)
@@ -132,20 +137,19 @@ def _single_run_guarantee(run: Run) -> Guarantee | None:
     epsilon = value_at(run.result, "epsilon")
     if not isinstance(epsilon, int | float):
         return None
-    for role in role_configs(run):
-        for step in value_at(role, "options", "updates") or ():
-            noise = value_at(step, "noise")
-            if isinstance(noise, Mapping):
-                return Guarantee(epsilon, noise.get("delta", _DEFAULT_DELTA), "clients")
-    for role in role_configs(run):
-        if value_at(role, "class") in ("record-trainer", SHORT_NAMES["record-trainer"]):
-            return Guarantee(epsilon, value_at(role, "options", "delta") or _DEFAULT_DELTA, "records")
+    roles = roles_in(run.settings)
+    noise = find_step("noise", steps_of(roles))
+    if noise is not None:
+        return Guarantee(epsilon, noise.get("delta", DEFAULT_DELTA), "clients")
+    for role in roles:
+        if is_class(role, "record-trainer"):
+            return Guarantee(epsilon, options_of(role).get("delta") or DEFAULT_DELTA, "records")
     return None
 
 
 def _initial_model_file(run: Run) -> Path | None:
     """Return the file from which a run loaded its initial model (the option `start_from`), or None."""
-    for model in (value_at(role, "impl", "model") for role in role_configs(run)):
+    for model in (element_of(role, "model") for role in roles_in(run.settings)):
         file = value_at(model, "constructor", "options", "file") or value_at(model, "deserializer_source")
         if isinstance(file, str):
             return Path(os.path.abspath(unescaped(file)))

@@ -7,7 +7,7 @@ import json
 import math
 import os
 import secrets
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, fields
 from datetime import datetime
@@ -413,10 +413,3 @@ def _parse_iso_time(text: str) -> float:
 def _canonical_json(settings: Any) -> str:
     """Return settings as JSON with sorted keys, for comparing. Unlike `==`, this tells 1 from 1.0."""
     return json.dumps(settings, sort_keys=True)
-
-
-def role_configs(run: Run) -> Iterator[Any]:
-    """Yield the configuration of each role in a run's settings."""
-    for roles in (value_at(run.settings, "roles") or {}).values():
-        if isinstance(roles, Mapping):
-            yield from roles.values()

@@ -41,6 +41,14 @@ def test_the_epsilons_and_deltas_of_a_chain_add_up_also_if_its_first_run_is_dele
         assert "ith the 2 earlier runs, the model has spent epsilon 3.5 and delta 0.00012" in text
 
 
+def test_the_noise_step_counts_under_its_dotted_name() -> None:
+    noise = {"roleml.library.updates.noise.Noise": {"epsilon": 1, "delta": 1e-4}}
+    updates = ["delta", {"clip": {"norm": 1}}, noise]
+    second = train("b", updates=updates, start_from=train("a", updates=updates))
+    assert second.result["model_epsilon"] == pytest.approx(2)
+    assert described(second)["details"]["privacy"]["delta"] == pytest.approx(2e-4)
+
+
 def test_a_run_without_noise_anywhere_in_the_chain_leaves_no_guarantee() -> None:
     plain = train("plain", start_from=train("a", epsilon=2))
     last = train("c", epsilon=1, start_from=train("b", epsilon=1, start_from=plain))

@@ -12,12 +12,22 @@ from roleml.experiments.in_steps import has_local_steps
 from roleml.experiments.short_form.choices.options import FEDERATED
 from roleml.experiments.short_form.compiling.description import Description
 from roleml.hub.at_user.object_source import OBJECTS_MODULE
-from roleml.hub.site_rules.proposal import PEER, class_of, options_of, readings_in, roles_in
+from roleml.hub.site_rules.proposal import PEER, readings_in
 from roleml.library.data.common.options import REBATCHED_PARTS
 from roleml.library.frameworks.table import ModelChoice
 from roleml.library.models.optimizers import BASE_LR, takes_named_parameters
 from roleml.library.rounds.schedules import is_on_demand
 from roleml.names import SHORT_NAMES
+from roleml.runs.config_reader import (
+    class_of,
+    element_of,
+    find_step,
+    is_class,
+    options_of,
+    roles_in,
+    steps_of,
+    type_of,
+)
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 
@@ -31,7 +41,7 @@ def needed_features(
     """
     draws = sampled is not None and sampled.draws_without_workers
     roles = roles_in(config)
-    models = [value_at(role, "impl", "model") for role in roles]
+    models = [element_of(role, "model") for role in roles]
     choices = [ModelChoice.of_handwritten(model) for model in models if isinstance(model, Mapping)]
     is_needed = {
         "reader": any(options.get("reader") for options in readings_in(roles)),
@@ -40,7 +50,7 @@ def needed_features(
         "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),
         "secret augmentation": any(_augments_records_without_workers(role, draws=draws) for role in roles),
         "stored streams": sampled is not None and sampled.needs_stored_streams,
-        "test_only": "tester" in map(class_of, roles),
+        "test_only": any(is_class(role, "tester") for role in roles),
         "schedules": any(_has_schedules(options_of(role)) for role in roles),
         "schedules on demand": any(is_on_demand(each.value) for each in values_in(config)),
         "named parameters": any(map(_has_optimizer_with_names, models)),
@@ -95,7 +105,7 @@ def _reads_conversations(reading: Mapping[str, Any]) -> bool:
 
 def _keeps_whole_layers(algorithm: Any, sampled: Description | None) -> bool:
     """Return True if an algorithm's option `local` names a layer that earlier releases would send."""
-    local = value_at(algorithm, "options", "local")
+    local = options_of(algorithm).get("local")
     if not isinstance(local, str | list | tuple):
         return False
     from roleml.library.algorithms.fedbn import FedBN  # needs NumPy
@@ -107,7 +117,7 @@ def _sums_scores_of_images(roles: list[Any]) -> bool:
     """Return True if a sum has the errors of target images, which earlier sites keep by pixel."""
     is_summed = any(
         {"mae", "rmse", "r2"} & set(options_of(role).get("scores") or ())
-        and (class_of(role) == "tester" or "secure-sum" in str(options_of(role).get("updates")))
+        and (is_class(role, "tester") or find_step("secure-sum", steps_of([role])) is not None)
         for role in roles
     )
     for reading in readings_in(roles) if is_summed else ():
@@ -122,7 +132,7 @@ def _sums_scores_of_images(roles: list[Any]) -> bool:
 
 def _augments_records_without_workers(role: Any, *, draws: bool) -> bool:
     """Return True if an earlier site would augment protected records with the run's public seed."""
-    return class_of(role) == "record-trainer" and any(
+    return is_class(role, "record-trainer") and any(
         (draws or options.get("augment")) and not options.get("loader_workers")
         for options in readings_in(role)
     )
@@ -150,8 +160,7 @@ def _later_round_options(options: Mapping[str, Any]) -> Iterator[str]:
 
     Its coordinator of `server` has all options for participation, and all coordinators have `max_seconds`.
     """
-    algorithm = value_at(options, "algorithm", "type") or options.get("algorithm")
-    if options.get("merger") is not None or str(algorithm).lower() == "krum":
+    if options.get("merger") is not None or type_of(options.get("algorithm")) == "krum":
         yield "merger"
     if options.get("architecture") is None:
         return

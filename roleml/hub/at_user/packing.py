@@ -26,15 +26,14 @@ from roleml.hub.at_user.start_from import earlier_checksums, without_parent_fold
 from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.open_runs import objection_to_options, objection_to_run
 from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
-from roleml.hub.site_rules.proposal import class_of, options_of, roles_in
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
 from roleml.names import with_released_names
+from roleml.runs.config_reader import class_of, options_of, role_at, roles_in
 from roleml.runs.json_values import plain
 from roleml.runs.settings import replaced
 from roleml.runs.settings import settings as values_in
 from roleml.runs.user_code import own_code
-from roleml.shared.collections.nested import value_at
 from roleml.shared.importing import as_class, importing_from
 from roleml.shared.module_files import imports_of
 from roleml.shared.usage import CommandError, reading
@@ -299,8 +298,8 @@ def _check_simulation_settings(experiment: Experiment, noted: Mapping[str, Any])
 def _split_off_must_apply(config: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, list[str]]]:
     """Return a configuration without its coordinator's option `must_apply`, and `Study.must_apply`."""
     by_actor = {}
-    for actor, roles in list(config["roles"].items()):
-        options = dict(options_of(value_at(roles, "coordinator")))
+    for actor in list(config["roles"]):
+        options = dict(options_of(role_at(config, actor, "coordinator")))
         if "must_apply" in options:
             by_actor[actor] = list(options.pop("must_apply"))
             config = replaced(config, ("roles", actor, "coordinator", "options"), options)

@@ -13,6 +13,7 @@ from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.options import DIVISION, listed
 from roleml.library.data.common.schema import Input, Schema
 from roleml.library.data.common.strings import key_of, name_of, some
+from roleml.runs.config_reader import find_step, steps_in
 from roleml.runs.statistics.text import describe_incomplete_sites
 from roleml.shared.usage import CommandError
 
@@ -23,12 +24,12 @@ Options = Mapping[str, Any]
 
 def has_noise(options: Options) -> bool:
     """Tell whether a section `federated` asks for differential privacy, which an exact study lacks."""
-    return options.get("epsilon") is not None or "noise" in _update_steps(options)
+    return options.get("epsilon") is not None or find_step("noise", steps_in(options)) is not None
 
 
 def secure_sum_threshold(options: Options) -> int:
     """Return the number of sites without which the secure sums of a short form never end, or else 0."""
-    step = _update_steps(options).get("secure-sum")
+    step = find_step("secure-sum", steps_in(options))
     if step is None:
         return 0
     if type(step.get("threshold")) is int:
@@ -68,7 +69,7 @@ def study_options(options: Options, min_count: int) -> dict[str, Any]:
 
 def exact_sum_options(options: Options) -> dict[str, Any]:
     """Return the option `updates` that gives a study or survey the secure sum of a training, or `{}`."""
-    secure = _update_steps(options).get("secure-sum")
+    secure = find_step("secure-sum", steps_in(options))
     if secure is None:
         return {}
     kept = {key: value for key, value in secure.items() if key not in ("bits", "limit")}
@@ -129,17 +130,6 @@ def schema_from_study(study: Mapping[str, Any], options: Options, notes: ShownNo
         samples=targets[0]["all"].get("count", 0),
         **_target_fields(targets, options, study["min_count"], notes),
     ).to_dict()
-
-
-def _update_steps(options: Options) -> dict[str, Mapping[str, Any]]:
-    """Return the options of each step in `updates`, by its name."""
-    steps: dict[str, Mapping[str, Any]] = {}
-    for step in listed(options.get("updates")):
-        if not isinstance(step, Mapping):
-            step = {step: None}
-        for name, own in step.items():
-            steps[str(name)] = own if isinstance(own, Mapping) else {}
-    return steps
 
 
 def _column_as_input(column: Options, given: Any, min_count: int, notes: ShownNotes) -> Input | None:

@@ -50,11 +50,10 @@ from roleml.hub.site_rules.proposal import readings_in
 from roleml.library.caveats import CaveatKind
 from roleml.library.conductor.helpers import match_actors
 from roleml.messaging.exceptions import MsgConnectionError
+from roleml.runs.config_reader import DEFAULT_DELTA, find_step, roles_in, steps_of
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Reader
-from roleml.runs.settings import settings as values_in
 from roleml.runs.statistics.result import Statistics
-from roleml.shared.collections.nested import value_at
 from roleml.shared.paths import relative_path
 from roleml.shared.units import counted
 from roleml.shared.usage import CommandError
@@ -134,16 +133,16 @@ class Preparation:
         training = self._submission or self._preview
         if training is None:
             return
-        updates = value_at(training.study.config, "roles", "server", "coordinator", "options", "updates")
-        deltas = [each.value for each in values_in({"": updates}) if each.path[-2:] == ("noise", "delta")]
-        if not deltas:
+        noise = find_step("noise", steps_of(roles_in(training.study.config)))
+        if noise is None:
             return
+        delta = noise.get("delta", DEFAULT_DELTA)
         hub = self.overview(client)
         sites = len(_matching_sites(hub, self._draft))
         sites += len(match_actors(hub.invited, self._draft.fleet.devices))
-        if max(deltas) * sites >= 1:
+        if delta * sites >= 1:
             raise CommandError(
-                f"'delta' is {max(deltas):g}, which may give away one of the {sites:,} sites that can join "
+                f"'delta' is {delta:g}, which may give away one of the {sites:,} sites that can join "
                 f"this run; write {0.01 / sites:.0e} or less"
             )
 
@@ -278,7 +277,7 @@ class Preparation:
         draft = self._draft
         if not submission.study.short or draft.options.get("schema") or draft.options.get("start_from"):
             return submission
-        readings = readings_in(submission.study.config["roles"])
+        readings = readings_in(roles_in(submission.study.config))
         own: dict[str, Any] = next((each["schema"] for each in readings if each.get("schema")), {})
         if all(column["kind"] != "category" for column in own.get("inputs", ())):
             return submission

@@ -7,7 +7,7 @@ from typing import Any
 
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
-from roleml.names import SHORT_NAMES, released_name
+from roleml.runs.config_reader import element_of, find_step, is_class, options_of, role_at, steps_of, type_of
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import mapping_at, value_at
 
@@ -63,7 +63,7 @@ def objection_to_run(config: Mapping[str, Any], fleet: FleetOptions, actors: Col
 
 def cohort_size(config: Mapping[str, Any]) -> int | None:
     """Return the number of sites that train at the same time in an open run, or None for statistics."""
-    options = mapping_at(_coordinator(config), "options")
+    options = options_of(role_at(config, "server", "coordinator"))
     size = value_at(options, "fedbuff", "concurrency") or options.get("per_round") or options.get("clients")
     return None if size is None else int(size)
 
@@ -74,7 +74,7 @@ def _first_sentence(objections: Iterator[str]) -> str:
 
 
 def _objections_to_options(options: Mapping[str, Any], server_validates: bool) -> Iterator[str]:
-    architecture = _type_of(options.get("architecture")) or "server"
+    architecture = _type_without_module(options.get("architecture")) or "server"
     if options.get("model") == "trees":
         yield f"boosting trees {_NEEDS_ALL_SITES}; train another 'model', such as mlp"
     if architecture not in ("server", "async"):
@@ -87,7 +87,7 @@ def _objections_to_options(options: Mapping[str, Any], server_validates: bool) -
         yield "'per_round' is missing; write the number of sites that train in a round, such as 10"
     if type(per_round) is not int:
         yield f"'per_round' is {per_round}, but the fleet has no fixed size; write one number of sites"
-    algorithm = _type_of(options.get("algorithm"))
+    algorithm = _type_without_module(options.get("algorithm"))
     if algorithm in _ALGORITHMS:
         yield f"the algorithm {algorithm} {_ALGORITHMS[algorithm]}; use fedavg, fedprox or fedadam"
     if options.get("sampling") == "poisson":
@@ -113,8 +113,8 @@ def _objections_to_run(
         yield "it divides its sites into fixed groups; use the architecture server or async"
     if ClientNames.ALL in str(value_at(config, "relationship_rules", ClientNames.ALL)):
         yield "its sites can know only the server, and not each other; remove their 'relationship_rules'"
-    coordinator = _coordinator(config)
-    if not any(_has_class(coordinator, name) for name in _SAMPLING_SERVERS):
+    coordinator = role_at(config, "server", "coordinator")
+    if not any(is_class(coordinator, name) for name in _SAMPLING_SERVERS):
         yield from _objections_to_server(mapping_at(roles, "server"))
     yield from _objections_to_sample(fleet, coordinator)
 
@@ -122,15 +122,15 @@ def _objections_to_run(
 def _objections_to_server(roles: Mapping[str, Any]) -> Iterator[str]:
     """Yield the objections to the roles of a training's server, in the words of `federated.train`."""
     coordinator = roles.get("coordinator")
-    options = dict(mapping_at(coordinator, "options"))
-    if _has_class(coordinator, "coordinator"):
+    options = dict(options_of(coordinator))
+    if is_class(coordinator, "coordinator"):
         options["per_round"] = options.get("clients")
         for name, cls in (("client-selector", "random-selector"), ("configurator", "configurator")):
-            if not _has_class(roles.get(name), cls):
+            if not is_class(roles.get(name), cls):
                 yield f"the rotation draws its cohorts, and all of them train; remove your own {name!r}"
-    elif not _has_class(coordinator, _ASYNC_SERVER):
+    elif not is_class(coordinator, _ASYNC_SERVER):
         yield f"its coordinator {_NEEDS_ALL_SITES}; use the architecture server or async"
-    has_validation_set = value_at(coordinator, "impl", "dataset_validation") is not None
+    has_validation_set = element_of(coordinator, "dataset_validation") is not None
     is_metric_of_clients = str(options.get("metric")).startswith("clients.")
     yield from _objections_to_options(options, has_validation_set and not is_metric_of_clients)
     if options.get("target") is not None and not has_validation_set:
@@ -139,11 +139,10 @@ def _objections_to_server(roles: Mapping[str, Any]) -> Iterator[str]:
 
 def _objections_to_sample(fleet: FleetOptions, coordinator: Any) -> Iterator[str]:
     """Yield the reasons why a sample's secure sums could not keep the threshold and the sites' rules."""
-    steps = list(values_in({"updates": value_at(coordinator, "options", "updates")}))
-    if not any("secure-sum" in (each.value, *each.path) for each in steps):
+    secure = find_step("secure-sum", steps_of([coordinator]))
+    if secure is None:
         return
-    thresholds = [each.value for each in steps if each.path[-2:] == ("secure-sum", "threshold")]
-    threshold = max((each for each in thresholds if isinstance(each, int)), default=2)
+    threshold = secure["threshold"] if isinstance(secure.get("threshold"), int) else 2
     if threshold > LARGEST_SUM:
         yield f"its sums over samples have at most {LARGEST_SUM} sites; lower the 'threshold' of secure-sum"
     smallest = max(threshold, min(fleet.at_least or 1, LARGEST_SUM))
@@ -151,17 +150,6 @@ def _objections_to_sample(fleet: FleetOptions, coordinator: Any) -> Iterator[str
         yield f"'sample_size' is {fleet.sample_size}, and its secure sums need {smallest} sites; raise it"
 
 
-def _coordinator(config: Mapping[str, Any]) -> Any:
-    return value_at(config, "roles", "server", "coordinator")
-
-
-def _has_class(role: Any, name: str) -> bool:
-    """Return True if a role's configuration names this class, by its short, current or released name."""
-    written = str(role.get("class") if isinstance(role, Mapping) else role)
-    return released_name(SHORT_NAMES.get(written, written)) == released_name(SHORT_NAMES.get(name, name))
-
-
-def _type_of(option: Any) -> str:
+def _type_without_module(option: Any) -> str:
     """Return the name in an option such as `algorithm`, in lower case and without its module."""
-    name = value_at(option, "type") or option or ""
-    return str(name).rpartition(".")[2].lower()
+    return type_of(option).rpartition(".")[2]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from roleml.hub.common.submission import Study
+from roleml.runs.config_reader import type_of
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
@@ -19,7 +20,7 @@ def smaller_run_advice(study: Study) -> str:
     names = {each.names[-1] for each in values_in(written) if isinstance(each.value, int) and each.value > 1}
     changes = [f"a lower {name!r}" for name in _MINIMUMS if name in names]
     architecture = value_at(written, "federated", "architecture")
-    if (value_at(architecture, "type") or architecture) == "hierarchy":
+    if type_of(architecture) == "hierarchy":
         changes.append("fewer 'aggregators' or 'architecture: server'")
     return ", and ".join(changes)
 

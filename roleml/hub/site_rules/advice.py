@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
+from roleml.hub.site_rules.proposal import Proposal
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.secure import KEYS
-from roleml.shared.collections.nested import value_at
+from roleml.runs.config_reader import class_of, is_class, steps_of, type_of
 
 #: the library's roles whose option `updates` has the steps of a run
 _SERVERS = ("coordinator", "statistics-server", "tree-server")
@@ -24,7 +24,7 @@ def secure_sum_advice(settings: DeviceSettings, run: Proposal) -> str:
     from roleml.experiments.short_form.choices.methods import ROBUST  # needs NumPy, as secure sums do
 
     advice = "add 'updates: secure-sum'"
-    if any(options_of(role).get("updates") for role in (*run.own, *run.at_hub)):
+    if steps_of([*run.own, *run.at_hub]):
         advice = "add secure-sum at the end of 'updates'"
     elif run.is_handwritten:
         advice = "add 'updates: [secure-sum]'"
@@ -104,5 +104,4 @@ def _change_of_architecture(run: Proposal, feature: str) -> str:
 
 def _stated_name(run: Proposal, option: str) -> str:
     """Return the name in an option that is written as `name` or `{type: name}`, or an empty text."""
-    value = run.stated_options.get(option)
-    return str(value_at(value, "type") or value or "").lower()
+    return type_of(run.stated_options.get(option))

@@ -7,11 +7,12 @@ from collections.abc import Collection, Mapping
 from roleml.hub.common.checksums import joint_checksum
 from roleml.hub.common.releases import REPLACES_INPUTS, REPLACES_TARGETS, is_before
 from roleml.hub.common.submission import Study
-from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, is_named, readings_in, roles_in
+from roleml.hub.site_rules.proposal import Proposal, readings_in
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.rounds.metrics import part_of
+from roleml.runs.config_reader import class_of, element_of, is_class, is_named, roles_in
 from roleml.shared.collections.nested import value_at
 
 
@@ -100,9 +101,9 @@ def earlier_site_caveats(study: Study, earlier: Collection[str], unstoring: Coll
     roles = [
         role
         for role in roles_in(study.config)
-        if class_of(role) != "tester" and is_named(value_at(role, "impl", "dataset", "constructor"), "data")
+        if not is_class(role, "tester") and is_named(element_of(role, "dataset", "constructor"), "data")
     ]
-    if any(class_of(role) == "record-trainer" for role in roles):  # noise for records refuses their streams
+    if any(is_class(role, "record-trainer") for role in roles):  # noise for records refuses their streams
         kind = CaveatKind.AUGMENTATION_MAY_BE_PUBLIC
         return [Caveat(kind, sites=tuple(sorted(earlier)))] if earlier else []
     may_have_stored_format = bool(value_at(study.short, "federated", "start_from"))
@@ -152,7 +153,7 @@ def _may_encode_rows(study: Study) -> bool:
         role
         for role in roles_in(study.config)
         if class_of(role) != FORMAT_DESCRIBER
-        and not is_named(value_at(role, "impl", "dataset", "constructor"), "columns")
+        and not is_named(element_of(role, "dataset", "constructor"), "columns")
     ]
     shapes = [value_at(reading, "schema", "shape") for reading in readings_in(roles)]
     return any(not isinstance(shape, list | tuple) or len(shape) == 1 for shape in shapes)

@@ -18,16 +18,14 @@ from roleml.hub.site_rules.proposal import (
     Proposal,
     columns_in,
     data_at,
-    is_class,
-    is_named,
-    options_of,
     readings_in,
 )
 from roleml.hub.site_rules.readers_and_tests import NO_EXACT_SCORES, READER_SEES_ALL, is_model_test
 from roleml.hub.site_rules.rules import ANY, Columns, RequiredNoise, RequiredSum, Requirements
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.floors import Floors
-from roleml.shared.collections.nested import value_at
+from roleml.runs.config_reader import is_class, is_named, options_of
+from roleml.shared.collections.nested import mapping_at, value_at
 from roleml.shared.units import ago
 
 #: Noise with at most this epsilon and delta protects rows better than `min_count` does.
@@ -285,10 +283,7 @@ def _reader_objections(settings: DeviceSettings, run: Proposal) -> Iterator[str]
     """Object to each way of reading the site's data that would not keep the floors, or count a row twice."""
     has_own_readers = run.signed or (bool(settings.allow) and _has_only_default_rules(settings))
     for role in run.own:
-        elements = value_at(role, "impl")
-        if not isinstance(elements, Mapping):
-            elements = {}
-        for element in elements.values():
+        for element in mapping_at(role, "impl").values():
             given = value_at(element, "constructor_args")
             if is_class(role, "script"):
                 given = value_at(given, "data")

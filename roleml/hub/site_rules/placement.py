@@ -6,9 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from roleml.hub.common.messages import HUB
 from roleml.hub.common.submission import CLIENTS, Study
-from roleml.hub.site_rules.proposal import PEER, class_of, options_of
+from roleml.hub.site_rules.proposal import PEER
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.helpers import match_actors, one_by_one
+from roleml.runs.config_reader import class_of, options_of, role_at
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
 
@@ -31,7 +32,7 @@ def groups_in(study: Study, devices: Sequence[str]) -> dict[str, list[str]]:
     groups = {}
     for actor in study.config.get("roles") or ():
         rule = value_at(study.config, "relationship_rules", actor, "client")
-        if class_of(_aggregator_config(study, actor)) == _AGGREGATOR and isinstance(rule, str):
+        if class_of(role_at(study.config, actor, "aggregator")) == _AGGREGATOR and isinstance(rule, str):
             pattern = rule.partition("/")[0]
             pattern = ClientNames.resolved(pattern, dict.fromkeys(devices, ())) or pattern
             groups[actor] = match_actors(devices, pattern)
@@ -59,7 +60,7 @@ def _problems_of_fleet(study: Study, devices: list[str]) -> Iterator[str]:
     if not devices:  # the run is queued
         return
     for actor, members in groups_in(study, devices).items():
-        least = options_of(_aggregator_config(study, actor)).get("at_least", 1)
+        least = options_of(role_at(study.config, actor, "aggregator")).get("at_least", 1)
         if len(members) < least:
             yield (
                 f"{actor} needs {counted(least, 'site')}, and has {len(members)} of {', '.join(devices)}; "
@@ -69,22 +70,14 @@ def _problems_of_fleet(study: Study, devices: list[str]) -> Iterator[str]:
     if graph:
         from roleml.library.architectures.gossip import checked_neighbours  # needs NumPy, as gossip does
 
+        merger = options_of(role_at(study.config, CLIENTS, "peer")).get("merger")
         try:
-            checked_neighbours(sorted(devices), graph, options_of(_peer_config(study)).get("merger"))
+            checked_neighbours(sorted(devices), graph, merger)
         except ValueError as error:
             yield f"with the sites {', '.join(devices)}: {error}"
 
 
-def _aggregator_config(study: Study, actor: str) -> object:
-    return value_at(study.config, "roles", actor, "aggregator")
-
-
-def _peer_config(study: Study) -> object:
-    return value_at(study.config, "roles", CLIENTS, "peer")
-
-
 def _gossip_graph(study: Study) -> Mapping[str, object]:
     """Return the option `graph` of a gossip run, or an empty mapping for other architectures."""
-    if class_of(_peer_config(study)) == PEER:
-        return options_of(_peer_config(study), "graph")
-    return {}
+    peer = role_at(study.config, CLIENTS, "peer")
+    return options_of(peer, "graph") if class_of(peer) == PEER else {}

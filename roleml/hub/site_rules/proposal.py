@@ -15,14 +15,20 @@ from roleml.hub.site_rules.rules import ANY
 from roleml.hub.site_rules.settings import DeviceSettings
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.optimizers import LOCAL_STEPS
-from roleml.names import SHORT_NAMES, released_name
+from roleml.runs.config_reader import (
+    DEFAULT_DELTA,
+    class_of,
+    element_of,
+    is_class,
+    options_of,
+    steps_of,
+)
 from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import value_at
 from roleml.shared.units import counted
 
 #: the options of data that name columns
 _COLUMNS = ("target", "columns", "text", "files", "group", "time_column", "by")
-_DELTA = 1e-5
 DEFAULT_BATCH_SIZE = 32
 #: the first argument of the constructors `data` and `columns`, `table`, and `images`
 SOURCES = ("source", "file", "folder")
@@ -39,7 +45,7 @@ class Noise:
     is_own: bool
     #: None if the configuration does not limit it
     epsilon: float | None
-    delta: float = _DELTA
+    delta: float = DEFAULT_DELTA
     #: the options of the step `noise`, if the run has its noise from that step
     step: Mapping[str, Any] | None = None
 
@@ -84,9 +90,9 @@ class Proposal:
 
     @cached_property
     def secure_sum(self) -> Mapping[str, Any] | None:
-        """The options of the step `secure-sum`, if the run has it."""
-        steps = _update_steps([*self.own, *self.at_hub])
-        return next((options for name, options, _ in steps if name == "secure-sum"), None)
+        """The options of the step `secure-sum`, if the run has it under that name: see `find_step`."""
+        steps = steps_of([*self.own, *self.at_hub])
+        return next((options for name, options in steps if name == "secure-sum"), None)
 
     def smallest_sum(self, settings: DeviceSettings) -> int:
         """Return the threshold of the run's secure sums, or the site's if that is higher. 1 without sums."""
@@ -124,8 +130,7 @@ class Proposal:
             rounds=self._configured_rounds(),
             rows_per_round=self._describe_rows_per_round(),
             ends_when_converged=any(
-                value_at(role, "impl", "model", "constructor_args", "consensus", "corrects")
-                == UNTIL_CONVERGED
+                element_of(role, "model", "constructor_args", "consensus", "corrects") == UNTIL_CONVERGED
                 for role in self.own
             ),
             is_open=self.is_open,
@@ -139,7 +144,7 @@ class Proposal:
         steps = [each.value for each in values_in(options) if LOCAL_STEPS in each.path]
         if not steps:
             return "trains on all training rows" if trainers else ""
-        datasets = [value_at(role, "impl", "dataset") for role in self.own]
+        datasets = [element_of(role, "dataset") for role in self.own]
         sizes = [reading.get("batch_size", DEFAULT_BATCH_SIZE) for reading in readings_in(datasets)]
         if not sizes or not all(isinstance(number, int) for number in (*steps, *sizes)):
             return "may train on as little as one batch"
@@ -164,7 +169,7 @@ def _model_name(role: Any) -> str:
     """Return the name of the model in the configuration of a role, or an empty text if it has none."""
     if is_class(role, "tree-client"):
         return "trees"
-    element = value_at(role, "impl", "model")
+    element = element_of(role, "model")
     constructor = value_at(element, "constructor")
     names = [
         value_at(constructor, "options", "model"),  # a model that begins with stored weights
@@ -178,44 +183,6 @@ def _model_name(role: Any) -> str:
         if isinstance(inner, str):
             return f"{inner} ({outer})"
     return outer
-
-
-def roles_in(config: Mapping[str, Any]) -> list[Any]:
-    """Return the configurations of the roles of all actors in a run."""
-    actors = [roles for roles in config["roles"].values() if isinstance(roles, Mapping)]
-    return [role for roles in actors for role in roles.values()]
-
-
-def class_of(role: Any) -> str:
-    """Return the name of the class in the configuration of a role."""
-    return str(role.get("class") if isinstance(role, Mapping) else role)
-
-
-def is_named(name: Any, short: str) -> bool:
-    """Tell whether a name stands for the library's class or function with this short name."""
-    return released_name(SHORT_NAMES.get(str(name), str(name))) == released_name(SHORT_NAMES[short])
-
-
-def is_class(role: Any, short: str) -> bool:
-    """Tell whether the configuration of a role names the library's class with this short name."""
-    return is_named(class_of(role), short)
-
-
-def options_of(role: Any, *keys: str) -> Mapping[str, Any]:
-    """Return the options of a role, or a mapping within them."""
-    found = value_at(role, "options", *keys)
-    return found if isinstance(found, Mapping) else {}
-
-
-def _update_steps(roles: Sequence[Any]) -> Iterator[tuple[str, Mapping[str, Any], Any]]:
-    """Yield the name and the options of each step in the `updates` of some roles, and its role."""
-    for role in roles:
-        for step in _as_list(options_of(role).get("updates")):
-            if isinstance(step, str):
-                yield step, {}, role
-            elif isinstance(step, Mapping):
-                for name, options in step.items():
-                    yield name, options if isinstance(options, Mapping) else {}, role
 
 
 def readings_in(value: Any) -> Iterator[Mapping[str, Any]]:
@@ -264,18 +231,13 @@ def _find_noise(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
     If there are several kinds, prefer noise that this site adds, and then noise with a known epsilon.
     """
     found = [
-        Noise(
-            "records",
-            True,
-            _positive_number(options.get("epsilon")),
-            _positive_number(options.get("delta")) or _DELTA,
-        )
+        Noise("records", True, _positive_number(options.get("epsilon")), _delta_in(options))
         for options in (options_of(role) for role in own if is_class(role, "record-trainer"))
     ]
-    for name, options, role in _update_steps([*own, *at_hub]):
-        if name == "noise":
+    for role in (*own, *at_hub):
+        for options in (options for name, options in steps_of([role]) if name == "noise"):
             is_own = options.get("at") == "clients"
-            delta = _positive_number(options.get("delta")) or _DELTA
+            delta = _delta_in(options)
             epsilon = (
                 _epsilon_of_client_noise(options, options_of(role), delta)
                 if is_own
@@ -286,7 +248,7 @@ def _find_noise(own: Sequence[Any], at_hub: Sequence[Any]) -> Noise | None:
         options = options_of(role, "statistics")
         epsilon = _positive_number(options.get("epsilon"))
         if epsilon:
-            found.append(Noise("records", False, epsilon, _positive_number(options.get("delta")) or _DELTA))
+            found.append(Noise("records", False, epsilon, _delta_in(options)))
     return min(found, key=lambda each: (not each.is_own, each.epsilon is None), default=None)
 
 
@@ -302,6 +264,10 @@ def _epsilon_of_client_noise(step: Mapping[str, Any], role: Mapping[str, Any], d
     from roleml.library.updates.accountant import Accountant
 
     return Accountant(delta, distance=2).epsilon_after(multiplier / math.sqrt(together * rounds))
+
+
+def _delta_in(options: Mapping[str, Any]) -> float:
+    return _positive_number(options.get("delta")) or DEFAULT_DELTA
 
 
 def _positive_number(value: Any) -> float | None:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from roleml.hub.site_rules.proposal import Proposal, class_of, is_class, options_of
+from roleml.hub.site_rules.proposal import Proposal
 from roleml.hub.site_rules.settings import DeviceSettings
+from roleml.runs.config_reader import class_of, is_class, options_of
 
 #: the role that tells the submitter the shape of a reader's samples, and finds their classes
 FORMAT_DESCRIBER = "roleml.hub.execution.format_survey.FormatDescriber"

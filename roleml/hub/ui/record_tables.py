@@ -10,11 +10,11 @@ from roleml.hub.at_site.delivered_models import delivered_folder
 from roleml.hub.common.record import Line
 from roleml.hub.common.site_use import HUBS_WORD
 from roleml.hub.common.status_text import align_columns
-from roleml.hub.site_rules.proposal import is_class
 from roleml.hub.site_rules.readers_and_tests import FORMAT_DESCRIBER
 from roleml.hub.site_rules.run_files import personal_model_folder, scores_file
 from roleml.hub.site_rules.site_record import SiteRecord, SiteRun
 from roleml.hub.site_rules.tracebacks import first_error_in
+from roleml.runs.config_reader import is_class
 from roleml.shared.printable import printable
 from roleml.shared.units import size
 

@@ -13,8 +13,9 @@ from roleml.runs.account.stragglers import (
     trains_slowest,
     validations_of,
 )
+from roleml.runs.config_reader import element_of, find_step, roles_in, steps_in
 from roleml.runs.place import FLEET_COUNTS
-from roleml.runs.run import Run, role_configs
+from roleml.runs.run import Run
 from roleml.shared.accounting.notes import DOWNLOADING, UNANSWERED, UPLOADING
 from roleml.shared.collections.nested import value_at
 
@@ -110,13 +111,11 @@ def _mean_round(account: StoredAccount) -> tuple[float, float, float]:
 
 def _smaller_updates(options: Mapping[str, Any]) -> Iterator[str]:
     """Yield the change that shrinks a run's updates, unless its user has chosen their size already."""
-    steps = options.get("updates") or []
-    if not steps:
+    if not options.get("updates"):
         yield "'updates: int8'"
-    for step in steps if isinstance(steps, list) else [steps]:
-        chosen = {} if step == "secure-sum" else value_at(step, "secure-sum")
-        if isinstance(chosen, Mapping) and chosen.keys().isdisjoint(("bits", "limit")):
-            yield "'{secure-sum: {bits: 32}}' in 'updates' if its lower 'limit' suffices"
+    secure = find_step("secure-sum", steps_in(options))
+    if secure is not None and secure.keys().isdisjoint(("bits", "limit")):
+        yield "'{secure-sum: {bits: 32}}' in 'updates' if its lower 'limit' suffices"
 
 
 def _smaller_downloads(account: StoredAccount, options: Mapping[str, Any], run: Run | None) -> Iterator[str]:
@@ -153,7 +152,7 @@ def _model_setting(run: Run | None, *keys: str) -> Any:
     """Return a value from the configuration of a run's model, or None."""
     if run is None:
         return None
-    for role in role_configs(run):
-        if model := value_at(role, "impl", "model"):
+    for role in roles_in(run.settings):
+        if model := element_of(role, "model"):
             return value_at(model, *keys)
     return None

@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, for_model, plain_name
 from roleml.runs.compare.recorded_run import RecordedRun
+from roleml.runs.config_reader import type_of
 from roleml.runs.settings import settings
-from roleml.shared.collections.nested import value_at
 from roleml.shared.intervals import ENDS
 
 #: the algorithms with which the clients' tests are those of their personal models
@@ -91,8 +91,6 @@ def _is_observed(run: RecordedRun) -> bool:
 def _has_personal_algorithm(run: RecordedRun) -> bool:
     """Return True if a run's algorithm, such as Ditto, lets each client keep a model or a part of one."""
     for setting in settings(run.config):
-        if setting.names[-2:] == ("options", "algorithm"):
-            name = value_at(setting.value, "type") or setting.value
-            if str(name).lower() in _PERSONAL_ALGORITHMS:
-                return True
+        if setting.names[-2:] == ("options", "algorithm") and type_of(setting.value) in _PERSONAL_ALGORITHMS:
+            return True
     return False

@@ -11,6 +11,7 @@ from roleml.library.recorder.entries import CHOSEN_STEP, NOT_SCORES
 from roleml.library.recorder.progress import Step
 from roleml.library.rounds.metrics import CLIENTS, plain_name
 from roleml.runs.baselines import baselines_in
+from roleml.runs.config_reader import element_of, is_class, options_of, roles_named, type_of
 from roleml.runs.notes import RunNotes
 from roleml.runs.options import OPTIONS
 from roleml.runs.place import AT_HUB, FAILED_SITES, FLEET_COUNTS, SITE_CHECKSUMS, SITE_DATA_SETS
@@ -52,7 +53,7 @@ class Interpretation:
             classes = returned.get("classes") or classes
             for name, own in mapping_at(returned, "by_client").items():
                 by_client[name] = None if own is None else Scores.of(own, caveats=self.notes.caveats)
-        metrics = [value_at(role, "options", "metric") for role in self._leading_roles()]
+        metrics = [options_of(role).get("metric") for role in self._leading_roles()]
         metric = next(filter(None, metrics), None)
         caveats = self._caveats(scores, classes, testers.missing)
         if chosen_round == (self._option("validate_every") or 1) and self._has_loss_fallen(returned, metric):
@@ -77,9 +78,9 @@ class Interpretation:
             baselines=baselines_in(returned),
             sites=list(self._sites()),
             metric=metric,
-            is_from_scripts=any(role.get("class") == "script-coordinator" for role in self._leading_roles())
+            is_from_scripts=any(is_class(role, "script-coordinator") for role in self._leading_roles())
             or bool(self._option("script")),
-            server_has_data=any(value_at(role, "impl", "dataset") for role in self._leading_roles()),
+            server_has_data=any(element_of(role, "dataset") for role in self._leading_roles()),
             personal_round=personal_round,
             fleet=self._fleet(returned),
         )
@@ -105,10 +106,9 @@ class Interpretation:
 
     def _algorithm(self) -> str | None:
         """Return the name of the run's algorithm, or None for the default."""
-        algorithms = [value_at(role, "options", "algorithm") for role in self._leading_roles()]
+        algorithms = [options_of(role).get("algorithm") for role in self._leading_roles()]
         algorithm = next(filter(None, algorithms), None) or self._option("algorithm")
-        name = value_at(algorithm, "type") or algorithm
-        return name.rpartition(".")[2].lower() if isinstance(name, str) else None
+        return type_of(algorithm).rpartition(".")[2] or None
 
     def _round_of_personal_models(self, returned: Mapping[str, Any]) -> int | None:
         """Return the last round if a final test has used personal models. Clients keep no earlier ones."""
@@ -129,13 +129,12 @@ class Interpretation:
         """Return the name of an actor's site, or the name that the data give a simulated client."""
         return self._site_by_actor.get(actor) or self.notes.name_of(actor)
 
-    def _leading_roles(self) -> list[Mapping[str, Any]]:
+    def _leading_roles(self) -> list[Any]:
         """Return the settings of the roles whose steps are those of the run, usually one coordinator."""
-        actors = mapping_at(self.run.settings, "roles")
-        return [mapping_at(roles, self.digest.role) for roles in actors.values()]
+        return roles_named(self.run.settings, self.digest.role)
 
     def _chosen_round(self, returned: Mapping[str, Any]) -> int | None:
-        has_metric = any(value_at(role, "options", "metric") for role in self._leading_roles())
+        has_metric = any(options_of(role).get("metric") for role in self._leading_roles())
         if FLEET_COUNTS in self.run.details and not has_metric:
             return None
         step = self.digest.tested.get(CHOSEN_STEP)

@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, plain_name
+from roleml.runs.config_reader import element_of, is_class, roles_named
 from roleml.runs.options import OPTIONS
 from roleml.runs.reading.reader import Run
 from roleml.runs.reading.scores import BASES, Scores
 from roleml.runs.report.subject import dataset_name
 from roleml.runs.run import BEST_SO_FAR
-from roleml.shared.collections.nested import mapping_at
 
 _OF_MEAN_MODEL = "the mean model, "
 #: the relative difference of two means of the same numbers with 32 bits
@@ -103,11 +103,10 @@ def _captions_by_prefix(run: Run, names: list[str]) -> dict[str, str]:
         if basis.place == "clients" and basis.part != "test" and run.result.fleet is not None:
             captions[basis.prefix] = f"on the {basis.part or 'test'} data of only this round's sites"
     captions["train_"] = "on the clients' training data"
-    actors = mapping_at(run.description and run.description.settings, "roles")
-    classes = [mapping_at(roles, run.digest.role).get("class") for roles in actors.values()]
+    leading_roles = roles_named(run.description and run.description.settings, run.digest.role)
     if run.result.is_from_scripts:
         captions["clients."] = "as the scripts have reported"
-    if "tree-server" in classes:  # it has no data
+    if any(is_class(role, "tree-server") for role in leading_roles):  # it has no data
         captions |= {prefix: captions["clients." + prefix] for prefix in ("test_", "val_", "")}
     if DISTANCE in names:  # there is no server
         captions = {prefix: text.replace("the server's", "all") for prefix, text in captions.items()}
@@ -164,8 +163,8 @@ def _dataset_suffix(run: Run, element: str) -> str:
 
     `element` is "dataset" or "dataset_validation". The result is "" if it is not configured.
     """
-    for roles in mapping_at(run.description and run.description.settings, "roles").values():
-        name = dataset_name(mapping_at(roles, run.digest.role, "impl", element), "part")
+    for role in roles_named(run.description and run.description.settings, run.digest.role):
+        name = dataset_name(element_of(role, element), "part")
         if name:
             return f": {name}"
     return ""

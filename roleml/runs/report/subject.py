@@ -10,6 +10,7 @@ from roleml.runs.compare.differences import format_setting
 from roleml.runs.options import OPTIONS
 from roleml.runs.run import Run
 from roleml.runs.settings import settings
+from roleml.shared.collections.nested import mapping_at
 
 #: the options of the short form that follow each subject
 _DETAILS = {
@@ -68,11 +69,7 @@ def dataset_name(element: Any, *extra_arguments: str) -> str:
 
     `extra_arguments` are the names of constructor arguments to show besides the source.
     """
-    arguments = None
-    if isinstance(element, Mapping):
-        arguments = element.get("constructor_args")
-    if not isinstance(arguments, Mapping):
-        arguments = {}
+    arguments = mapping_at(element, "constructor_args")
     phrases = [
         f"{key} {arguments[key]}"
         for key in (*_SOURCES, *extra_arguments)
