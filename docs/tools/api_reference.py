@@ -102,7 +102,7 @@ from roleml.library.architectures import Architecture, Coordinator
 ```
 
 A configuration uses the same names, or [short names](keys.md#short-names). The methods and attributes of a
-public class are public unless they begin with an underscore. Public names
+public class are public unless they begin with an underscore, or only serve the hub. Public names
 [keep working](upgrading.md#what-keeps-working) in later releases. Everything else is internal and may change,
 including the modules inside these packages.
 
