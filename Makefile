@@ -114,13 +114,15 @@ test-oldest: $(BIN)/uv ## messaging, broker and library tests with the oldest ve
 test-part: $(VENV)/.test broker node
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) $(PART) $(ARGS)
 
+# On Python 3.15, only `make demo` and `make unit` must work without a compiler.
 update: $(BIN)/uv ## pin the newest versions in constraints.txt, for each Python and platform
 	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.10 --upgrade \
 	  --no-emit-index-url --no-annotate --custom-compile-command 'make update' --quiet --output-file constraints.txt
-	@for python in 3.10 3.11 3.12 3.13 3.14; do \
+	@for python in 3.10 3.11 3.12 3.13 3.14 3.15; do \
+	  extras=--all-extras; [ $$python != 3.15 ] || extras="--extra demo --extra unit"; \
 	  for platform in x86_64-manylinux_2_28 aarch64-manylinux_2_28 aarch64-apple-darwin; do \
 	    echo "wheels for Python $$python on $$platform"; \
-	    MACOSX_DEPLOYMENT_TARGET=14.0 $(BIN)/uv pip compile pyproject.toml --all-extras --constraint constraints.txt \
+	    MACOSX_DEPLOYMENT_TARGET=14.0 $(BIN)/uv pip compile pyproject.toml $$extras --constraint constraints.txt \
 	      --only-binary :all: --python-version $$python --python-platform $$platform --quiet >/dev/null || exit 1; \
 	  done; \
 	done

@@ -17,7 +17,7 @@ from hypothesis import settings
 #: Packages that the extra `unit` does not install. A test that needs one has the mark `extra`, or its file
 #: imports one at the top. Where these tests are left out, no other test can import the packages.
 EXTRA = "torch torchvision safetensors transformers peft PIL mlxtend mlflow tensorboardX nbclient".split()
-EXTRA += ["datasets", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
+EXTRA += ["datasets", "dp_accounting", "openpyxl", "opacus", "optuna", "pandas", "wandb", "xgboost"]
 EXTRA += ["flax", "jax", "keras", "lightning", "optax", "pytorch_lightning"]
 IMPORTS_EXTRA = re.compile(rf"^(import|from) ({'|'.join(EXTRA)})\b", re.MULTILINE)
 #: Windows does not even import a file whose tests all have the mark `posix`.

@@ -26,6 +26,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14" # the newest one that RoleML supports
+          python-version: "3.14" # the newest one with wheels for all extras
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # tests create network namespaces
       - run: make test-newest

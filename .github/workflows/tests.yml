@@ -22,7 +22,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-24.04, macos-15]
-        python: ["3.10", "3.14"]
+        python: ["3.10", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -30,7 +30,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: make unit
+      - run: make demo unit
 
   windows:
     name: the tests of make unit (Python ${{ matrix.python }}, Windows)

@@ -149,6 +149,7 @@ def test_a_robust_merger_replaces_the_mean():
     assert found["w"].tolist() == np.median([update_of(n)["w"] for n in range(5)], axis=0).tolist()
 
 
+@pytest.mark.extra
 def test_grouped_sums_get_the_noise_once_and_end_with_the_budget(monkeypatch):
     monkeypatch.setattr("roleml.library.updates.noise.add_noise", lambda values, scale: values + scale)
     server, model = Aggregation(ROLE, updates=NOISE), {"w": np.zeros(1)}
@@ -195,6 +196,7 @@ def noisy(numbers, model=MODEL):
     return filled(Aggregation(ROLE, updates=NOISE), numbers, model, cohort=Cohort(ROLE, 5, 4, 1, 1))
 
 
+@pytest.mark.extra
 def test_with_noise_a_sum_that_was_passed_on_does_not_become_a_second_model():
     total, other = noisy([0]), noisy([1])
     total.add_sum(other)
@@ -205,6 +207,7 @@ def test_with_noise_a_sum_that_was_passed_on_does_not_become_a_second_model():
         noisy([2]).add_sum(total)
 
 
+@pytest.mark.extra
 def test_with_noise_the_earlier_answer_of_a_client_that_was_asked_again_is_refused():
     total = noisy([])
     total.requests(CLIENTS[:1])

@@ -272,7 +272,13 @@ def test_the_run_pauses_while_too_few_sites_are_online_and_says_so(fleet_of, cap
     assert len(fleet.rounds) == 3
 
 
-@pytest.mark.parametrize("updates", [[], ["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}]])
+@pytest.mark.parametrize(
+    "updates",
+    [
+        [],
+        pytest.param(["delta", {"clip": {"norm": 1}}, {"noise": {"multiplier": 1}}], marks=pytest.mark.extra),
+    ],
+)
 def test_max_seconds_includes_the_wait_for_sites(fleet_of, monkeypatch, updates):
     fleet = fleet_of(2).with_rounds(2, 1000, max_seconds=3600, updates=updates)
     now_s = [0.0]
@@ -316,6 +322,7 @@ def test_delta_is_checked_against_the_fleet(fleet_of):
     assert not fleet.trainings
 
 
+@pytest.mark.extra
 def test_epsilon_claims_no_amplification_by_sampling(fleet_of):
     from dp_accounting import get_epsilon_gaussian
 

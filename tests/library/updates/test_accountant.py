@@ -9,6 +9,8 @@ import pytest
 
 from roleml.library.updates.accountant import Accountant, required_multiplier
 
+pytestmark = pytest.mark.extra
+
 
 def epsilon_after(rounds: int, multiplier: float, probability: float, delta: float) -> float:
     accountant = Accountant(delta)

@@ -119,6 +119,7 @@ def test_a_twentieth_of_the_privacy_goes_into_the_votes_of_the_clients() -> None
     assert metrics == {"model_bytes": 4, "update_bytes": 4}
 
 
+@pytest.mark.extra
 @pytest.mark.usefixtures("one_deviation")
 def test_the_server_adds_noise_to_the_sum_of_the_updates_and_to_that_of_the_votes() -> None:
     pipeline = Pipeline(["delta", {"clip": {"norm": 2, "quantile": 0.5}}, {"noise": {"multiplier": 0.1}}])
@@ -146,6 +147,7 @@ def test_a_failed_sum_costs_nothing_if_the_server_adds_the_noise() -> None:
     assert noise.state_dict() == Noise(1).state_dict()
 
 
+@pytest.mark.extra
 def test_rounds_with_and_without_sampling_add_up() -> None:
     mixed, known = Accountant(1e-5), Accountant(1e-5)
     mixed.add(10, ["a"])
@@ -155,6 +157,7 @@ def test_rounds_with_and_without_sampling_add_up() -> None:
     assert mixed.epsilon == expected == pytest.approx(known.epsilon, rel=0.01)
 
 
+@pytest.mark.extra
 def test_sampled_rounds_with_hardly_any_noise_count_like_known_ones() -> None:
     sampled, known = Accountant(1e-5), Accountant(1e-5)
     for _ in range(3):
