@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import runpy
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import joblib
 import numpy as np
 import pandas as pd
 import pytest
-from sklearn.linear_model import Lasso, LogisticRegression
+from sklearn.linear_model import Lasso, LogisticRegression, Ridge
 from sklearn.neural_network import MLPRegressor
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
@@ -83,6 +85,71 @@ def test_the_recipe_for_scikit_learn_predicts_as_the_run(estimator: object, opti
     joblib.dump(run.model, "runs/ill/model.joblib")
     expected = run.predict("patients.csv")
     assert served("serve_sklearn.py") == (expected if run.classes else pytest.approx(expected, rel=1e-4))
+
+
+def exported_predictions(run: Any, file: str) -> np.ndarray:
+    description = json.loads((run.folder / "predictor.json").read_text())
+    return run.model.predict(runpy.run_path("preprocessing.py")["preprocess"](file, description))
+
+
+def write_homes(file: str, columns: dict[str, list], **how: str) -> None:
+    table = pd.DataFrame({name: np.resize(np.array(cells, object), 84) for name, cells in columns.items()})
+    table.assign(kwh=np.random.default_rng(0).normal(300, 80, 84)).to_csv(file, index=False, **how)
+
+
+AREAS = [f"{area}.5" for area in range(60, 73)]
+
+
+@pytest.mark.parametrize(
+    ("columns", "options"),
+    [
+        ({"area": [*AREAS, "-999", "-999.0", "?", "-", "inf"]}, {"missing": [-999]}),
+        (
+            {"area": [*AREAS, "Unknown"], "roof": ["flat", "9", "tiled"], "built": ["2001-03-04", "unknown"]},
+            {"missing": ["unknown", 9]},
+        ),
+        (
+            {"Living Area": [*AREAS, "tiny"], "Top": ["flat", "F", "tiled", "1.0"]},
+            {
+                "rename": {
+                    "living_area": "area",
+                    "area": {"tiny": 5},
+                    "Top": "roof",
+                    "roof": {"f": "flat", 1: "x"},
+                }
+            },
+        ),
+        ({"zip": ["1", "2", "3"], "area": AREAS}, {"types": {"zip": "category"}, "normalize": False}),
+        ({"area": AREAS, "roof": ["плоская", "скатная"]}, {"delimiter": ";", "encoding": "cp1251"}),
+    ],
+)
+def test_the_recipe_applies_the_options_of_a_table(columns: dict, options: dict) -> None:
+    write_homes("homes.csv", columns, sep=options.get("delimiter", ","), encoding=options.get("encoding"))
+    run = federated.train(Ridge(), "homes.csv", target="kwh", **SHORT, **options)
+    assert exported_predictions(run, "homes.csv") == pytest.approx(run.predict("homes.csv"), rel=1e-5)
+
+
+def test_the_recipe_reads_other_spellings_as_the_run_does() -> None:
+    write_homes("homes.csv", {"zip code": ["1", "2", "3"], "let": ["true", "false"], "area": AREAS})
+    write_homes("new.csv", {"AREA": AREAS, "zip_code": ["01", "2.0", "7"], "let": ["Yes", "no"]})
+    run = federated.train(Ridge(), "homes.csv", target="kwh", types={"zip code": "category"}, **SHORT)
+    assert exported_predictions(run, "new.csv") == pytest.approx(run.predict("new.csv"), rel=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("cells", "options", "text"),
+    [
+        (["1.200", "3,5", "7"], {}, "cannot apply: decimal"),
+        (["12%", "30%", "7%"], {}, "cannot apply: unit"),
+        (["01/02/2024", "03/04/2024"], {"dates": "day-first"}, "cannot apply: dates"),
+        (["01/02/2024", "23/04/2024"], {}, "ISO8601"),
+    ],
+)
+def test_the_recipe_rejects_the_steps_that_it_lacks(cells: list, options: dict, text: str) -> None:
+    write_homes("homes.csv", {"value": cells, "area": range(84)})
+    run = federated.train(Ridge(), "homes.csv", target="kwh", **SHORT, **options)
+    with pytest.raises(ValueError, match=text):
+        exported_predictions(run, "homes.csv")
 
 
 def test_a_recipe_that_needs_roleml_fails() -> None:
