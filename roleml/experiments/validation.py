@@ -111,6 +111,7 @@ def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Valid
     from roleml.experiments.short_form.earlier.stored_model import omitted_reader_warnings
     from roleml.experiments.short_form.looking.batch_fields import drop_last_warnings
     from roleml.experiments.short_form.looking.stack import check_stack
+    from roleml.experiments.short_form.looking.task_choice import task_warnings
     from roleml.library.algorithms.registry import has_personal_models, make_algorithm
     from roleml.library.models.footprint import Footprint
 
@@ -128,7 +129,7 @@ def _check_run(experiment: Experiment, plan: Plan, output: Path | None) -> Valid
         else:
             algorithm = plan.choices.algorithm
             sample = plan.data
-            warnings += drop_last_warnings(plan)
+            warnings += [*drop_last_warnings(plan), *task_warnings(plan)]
         model = try_model(plan, description, sample, output)
         if not experiment.overridden_roles:  # else the clients may have other models
             check_stack(plan, model, has_actors=bool(experiment.devices or experiment.separate_actors))

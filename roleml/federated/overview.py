@@ -23,6 +23,7 @@ from roleml.experiments.short_form.choices.schedules import describe_schedule
 from roleml.experiments.short_form.compiling.description import ModelDescription
 from roleml.experiments.short_form.looking.models import trial_of
 from roleml.experiments.short_form.looking.stack import suggested_stack
+from roleml.experiments.short_form.looking.task_choice import task_notes
 from roleml.experiments.short_form.looking.tested_model import tested_model
 from roleml.experiments.validation import Validated, validate
 from roleml.federated.loading import description_in
@@ -205,6 +206,7 @@ class Overview:
         label = plan.options.data if type(plan.options.data) is str else "data"
         yield label, first_text
         yield from other_lines
+        yield from (("note", note) for note in task_notes(plan))
         if plan.options.of == "records":
             yield from (("note", note) for note in plan.data.source.notes_for_records())
 

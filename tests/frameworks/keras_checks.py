@@ -328,6 +328,16 @@ def test_a_table_that_is_standardised_twice_gets_a_warning(caplog: Any) -> None:
         assert ("standardises them again" in caplog.text) == (normalize is None)
 
 
+def test_the_outputs_overrule_the_task_that_whole_numbers_suggest() -> None:
+    x = np.random.default_rng(0).normal(size=(60, 2)).astype(np.float32)
+    short = {"clients": 2, "rounds": 1, "quiet": True}
+    regressor = keras.Sequential([keras.layers.Dense(1)])
+    assert "test_rmse" in federated.train(regressor, (x, np.arange(60) % 5), **short).result
+    classifier = keras.Sequential([keras.Input((2,)), keras.layers.Dense(50, activation="softmax")])
+    classifier.compile("sgd", "sparse_categorical_crossentropy")
+    assert len(federated.train(classifier, (x, np.resize([0, 3, 40], 60)), **short).classes) == 50
+
+
 def test_too_few_outputs_are_refused() -> None:
     with pytest.raises(ValueError, match="has 3 outputs, and the data have 4 classes"):
         train_in_order(build, [(CLIENTS[0][0], np.arange(32) % 4)])

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from roleml.library.declarations import declared
 from roleml.library.frameworks.arguments import Argument
 from roleml.library.frameworks.stored_code import completed, without_objects
-from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.frameworks.trial import Arguments, ModelTask, Trial
 from roleml.library.models.elements import build_model
 from roleml.shared.importing import as_definition
 
@@ -43,6 +43,8 @@ class Framework:
     has_probabilities: ClassVar[bool] = True
     #: False if a single output may serve both a classification and a regression
     has_certain_task: ClassVar[bool] = False
+    #: True if `wrap` runs the model and its loss, and so fails if they do not suit the task
+    tries_loss: ClassVar[bool] = False
     #: False if a check must not build the model, as that would download it
     is_built_for_checks: ClassVar[bool] = True
 
@@ -86,6 +88,14 @@ class Framework:
         parameters = inspect.signature(as_definition(self.wrapper)).parameters
         trial.refuse({*trial.training_arguments, "scale_target"} - parameters.keys(), "on this model")
         return trial.source_arguments(self.model_key) | trial.task_arguments | trial.training_arguments
+
+    def task_of_model(self, trial: Trial) -> ModelTask | None:
+        """Return the task that the user's model is built for, or None if that is unknown.
+
+        It replaces a task that was guessed from whole numbers, unless the framework `tries_loss` with
+        success. So other frameworks must return None for a model that can train on the guessed task.
+        """
+        return None
 
     def rehearse(self, trial: Trial, arguments: Arguments) -> Arguments:
         """Return the further arguments that a short training shows to be needed. It is called once."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
+from roleml.core.actor import rng_state
 from roleml.library.data.data import Data
 from roleml.library.frameworks.arguments import STEP_ARGUMENTS, Argument, for_predicting
 from roleml.library.frameworks.base import Framework
@@ -22,7 +23,7 @@ from roleml.library.frameworks.target_scaling import (
     may_guess_from_outputs,
     scale_argument,
 )
-from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.frameworks.trial import Arguments, ModelTask, Trial
 from roleml.library.frameworks.unit_guesses import predicts_unscaled_target, scales_own_outputs
 from roleml.library.models.arrays import is_float
 from roleml.library.models.elements import is_instance_by_name
@@ -58,6 +59,7 @@ class Torch(Framework):
     saves_safetensors = True
     takes_raw_batches = True
     protects_records = True
+    tries_loss = True
 
     def is_model(self, value: Any) -> bool:
         return is_instance_by_name(value, "torch.nn", "Module")
@@ -140,6 +142,17 @@ class Torch(Framework):
         """Return the findings for the batch in the argument `sample`, and the wrapper that has them."""
         model = self._throwaway(trial, arguments)
         return dict(model.findings or {}), model
+
+    def task_of_model(self, trial: Trial) -> ModelTask | None:
+        from roleml.library.models.torch.trial import count_outputs  # needs torch
+
+        assert trial.data is not None
+        batch = trial.data.sample(min(trial.data.options.batch_size, _TRIAL_SAMPLES))
+        with rng_state.preserved():
+            count, last = count_outputs(_scratch_module(trial).model, batch)
+        if count is None:
+            return None
+        return ModelTask.of_outputs(count, are_probabilities=last in ("Sigmoid", "Softmax", "LogSoftmax"))
 
     def rehearse(self, trial: Trial, arguments: Arguments) -> Arguments:
         if trial.sample_arguments is not None:

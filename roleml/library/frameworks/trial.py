@@ -73,6 +73,21 @@ class Inherited(NamedTuple):
     scale: list[list[float]] | None
 
 
+class ModelTask(NamedTuple):
+    """The task that a model is built for: "regression" of one number, or "classification"."""
+
+    task: str
+    #: the number of outputs of a classifier; None if the model adapts to the data
+    classes: int | None = None
+
+    @staticmethod
+    def of_outputs(count: int, *, are_probabilities: bool) -> ModelTask | None:
+        """Return the task for so many outputs per sample, or None for a single probability."""
+        if count > 1:
+            return ModelTask("classification", count)
+        return None if are_probabilities else ModelTask("regression")
+
+
 @dataclass(frozen=True, kw_only=True)
 class Trial:
     """The user's model, with the options, the data and the earlier decisions of its run."""

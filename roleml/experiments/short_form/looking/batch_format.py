@@ -16,6 +16,7 @@ from roleml.experiments.short_form.looking.held_out_batches import with_held_out
 from roleml.experiments.short_form.looking.label_options import loss_needs_signed_labels, with_label_options
 from roleml.experiments.short_form.looking.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
+from roleml.experiments.short_form.looking.task_choice import with_task_of_model
 from roleml.library.data.data import Data
 from roleml.library.data.in_python.keras_data import is_keras_dataset
 from roleml.library.data.tables.table_source import TableSource
@@ -41,11 +42,11 @@ class _Fit(IntEnum):
 
 
 def adapt_data_to_model(plan: Plan) -> Plan:
-    """Return `plan` with the data options that its model and loss need, such as `raw` and `ignore_index`.
+    """Return `plan` with the data options that its model and loss need, such as `raw` and `task`.
 
     This reads the data, and may run the model on a few samples. Options that the user has set are kept.
     """
-    return with_held_out_batch_sizes(_with_batch_format(plan))
+    return with_held_out_batch_sizes(with_task_of_model(plan, _with_batch_format))
 
 
 def _with_batch_format(plan: Plan) -> Plan:

@@ -10,13 +10,15 @@ from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import listed
 from roleml.library.data.common.strings import name_of
 from roleml.library.data.data import Data
-from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.fields import IGNORED
 from roleml.library.scoring.tally import OF_NUMBERS, SCORES
 from roleml.shared.importing import as_definition
-from roleml.shared.named import with_objects
 
 _REGRESSION_LOSSES = ("mse", "mae", "huber", "mseloss", "l1loss", "huberloss", "smoothl1loss")
+_CLASS_LOSSES = (
+    *("cross-entropy", "crossentropy", "crossentropyloss", "nll", "nllloss", "binary", "bceloss"),
+    *("bcewithlogitsloss", "binarycrossentropy", "binarycrossentropywithlogits"),
+)
 #: the losses of torch that need the labels -1 and +1
 _SIGNED_LABEL_LOSSES = ("softmarginloss", "hingeembeddingloss")
 
@@ -25,7 +27,6 @@ def with_label_options(plan: Plan) -> Plan:
     """Return `plan` with the data option that its loss implies for the labels, if there is one.
 
     That is the loss's `ignore_index`, or else `task="multilabel"` for floating-point masks of 0 and 1.
-    The counts of a `PoissonRegressor` get `task="regression"`.
     """
     data = plan.data
     loss = plan.options.loss
@@ -37,8 +38,6 @@ def with_label_options(plan: Plan) -> Plan:
         return plan.assuming(ignore_index=ignore_index)
     if data is not None and _labels_are_binary_masks(plan, data, loss):
         return plan.assuming(task="multilabel")
-    if data is not None and _classes_are_counts(plan, data):
-        return plan.assuming(task="regression")
     return plan
 
 
@@ -48,6 +47,17 @@ def loss_needs_signed_labels(plan: Plan, data: Data) -> bool:
     if loss is None or _is_builtin_loss_name(loss) or "-1" not in data.schema.classes:
         return False
     return _normalized_loss_name(as_definition(loss)) in _SIGNED_LABEL_LOSSES
+
+
+def task_of_loss(plan: Plan) -> str | None:
+    """Return "regression" or "classification" if the option `loss` is a usual loss of that task."""
+    loss = plan.options.loss
+    if loss is None:
+        return None
+    name = _normalized_loss_name(loss if _is_builtin_loss_name(loss) else as_definition(loss))
+    if name in _REGRESSION_LOSSES:
+        return "regression"
+    return "classification" if name in _CLASS_LOSSES else None
 
 
 def _needs_ignore_index(data: Data | None, ignore_index: int) -> bool:
@@ -79,18 +89,6 @@ def _labels_are_binary_masks(plan: Plan, data: Data, loss: Any) -> bool:
     if not has_class_score and (has_regression_loss or has_regression_score):
         return False
     return bool(np.isin(labels, (0, 1)).all())
-
-
-def _classes_are_counts(plan: Plan, data: Data) -> bool:
-    """Return True if RoleML has taken the small counts of a `PoissonRegressor` for classes."""
-    model = with_objects(plan.options.model)
-    if is_instance_by_name(model, "sklearn.pipeline", "Pipeline"):
-        model = model[-1]
-    if not isinstance(model, str):
-        model = (model if isinstance(model, type) else type(model)).__name__
-    if model.rpartition(".")[2] != "PoissonRegressor" or plan.options.task or plan.options.classes:
-        return False
-    return data.schema.task == "classification" and all(name.isdecimal() for name in data.schema.classes)
 
 
 def _is_builtin_loss_name(loss: Any) -> bool:

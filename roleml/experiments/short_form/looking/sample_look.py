@@ -16,7 +16,8 @@ def format_of_sample(plan: Plan) -> SampleFormat:
     """Return the decisions of a plan whose data are on this machine. This tries a torch module on them."""
     data = plan.data
     assert data is not None
-    not_guessed = {*plan.given, *DIVISION, "source", "schema", IN_STEPS}
+    # the schema has the classes
+    not_guessed = {*plan.given, *DIVISION, "source", "schema", "classes", IN_STEPS}
     options = {name: value for name, value in plan.reading.items() if name not in not_guessed}
     if plan.is_raw:  # a site must not guess again, since its items may happen to have equal shapes
         layout = data.source.layout

@@ -24,6 +24,8 @@ from roleml.shared.limits import check_limit
 _BOOLEAN_WORDS = {"yes": "true", "no": "false", "on": "true", "off": "false"}
 #: larger whole numbers in raw batches are not taken for classes
 _MAX_RAW_CLASSES = 10_000
+#: more different whole numbers may well be a quantity, such as a count of days
+_FEW_CLASSES = 20
 #: a list of names or whole numbers, as Python and JSON write it
 _LIST = re.compile(r"""\[(['"].*['"]|\d+(, \d+)*)?\]""")
 
@@ -362,7 +364,7 @@ class Targets:
         if (values % 1).any():
             return "regression"
         are_consecutive = values[0] in (0, 1) and values[-1] - values[0] < len(values)
-        are_few = (len(values) <= 20 and values[-1] - values[0] <= 20) or are_consecutive
+        are_few = (len(values) <= _FEW_CLASSES and values[-1] - values[0] <= _FEW_CLASSES) or are_consecutive
         are_classes = len(values) <= 2 or (are_few and 2 * len(values) <= len(labels))
         if are_classes:
             task = "classification"
@@ -370,7 +372,8 @@ class Targets:
         else:
             task = "regression"
             other = "classification"
-        if 2 < len(values) <= len(labels) / 2 and not (are_classes and are_consecutive and values[0] == 0):
+        is_plain = are_classes and are_consecutive and values[0] == 0 and len(values) <= _FEW_CLASSES
+        if 2 < len(values) <= len(labels) / 2 and not is_plain:
             self.notes.append(f"the labels are whole numbers, read for {task}; else write 'task: {other}'")
         return task
 

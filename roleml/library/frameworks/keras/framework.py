@@ -14,7 +14,7 @@ from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.input_scaling import double_scaling_warnings
 from roleml.library.frameworks.keras.copies import Blueprint, numbered_metrics, policy_for_copies
 from roleml.library.frameworks.keras.model import layers_of
-from roleml.library.frameworks.keras.outputs import split_scale
+from roleml.library.frameworks.keras.outputs import count_outputs, last_activation, split_scale
 from roleml.library.frameworks.keras.pixels import keras_pixel_warnings
 from roleml.library.frameworks.obstacles import obstacle_to_keras
 from roleml.library.frameworks.own_loops import scale_for_own_loop
@@ -24,7 +24,7 @@ from roleml.library.frameworks.target_scaling import (
     choose_output_scale,
     may_guess_from_outputs,
 )
-from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.frameworks.trial import Arguments, ModelTask, Trial
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.models.recognition import is_keras_model
 from roleml.shared.collections.nested import value_at
@@ -86,6 +86,24 @@ class Keras(Framework):
             return self.build(arguments | first)
 
         return arguments | _label_arguments(trial, tried) | _scale_arguments(trial, tried)
+
+    def task_of_model(self, trial: Trial) -> ModelTask | None:
+        network = trial.specimen.example
+        count = count_outputs(network)
+        if count is None:
+            return None
+        loss = trial.options.loss or getattr(network, "loss", None)
+        is_for_classes = "crossentropy" in str(getattr(loss, "name", loss)).lower().replace("_", "")
+        if count == 1:
+            if len(trial.schema.classes) <= 2:
+                return None
+            is_probability = is_for_classes or last_activation(network) in ("sigmoid", "softmax")
+            return ModelTask.of_outputs(count, are_probabilities=is_probability)
+        # only the built-in tests of a regression fail on several outputs
+        is_tested = trial.data is not None and (trial.data.size("validation") or trial.data.size("test"))
+        if not is_tested or trial.options.evaluate or not (loss is None or is_for_classes):
+            return None
+        return ModelTask("classification", count)
 
     def takes_instance(self, arguments: Mapping[str, Any], instance: Any) -> bool:
         # Keras applies the device and the policy while it builds a model

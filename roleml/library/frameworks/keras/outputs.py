@@ -10,6 +10,7 @@ import numpy as np
 
 from roleml.library.frameworks.keras.copies import assign, compile_settings_of, values_of
 from roleml.library.models.arrays import as_array
+from roleml.library.models.elements import is_instance_by_name
 
 #: the name of a result of `with_real_outputs`
 _RESCALED = "roleml_rescaled"
@@ -17,11 +18,25 @@ _RESCALED = "roleml_rescaled"
 
 def last_activation(network: Any) -> str:
     """Return the activation of a model's last layer, such as "softmax", or else that layer's class."""
+    layer = _last_layer(network)
+    activation = getattr(layer, "activation", type(layer))
+    return str(getattr(activation, "__name__", "")).lower()
+
+
+def count_outputs(network: Any) -> int | None:
+    """Return the number of a model's outputs for each sample, or None if only a call would show it."""
+    shape = getattr(network, "output_shape", None)
+    if shape is not None:
+        return shape[1] if isinstance(shape, tuple) and len(shape) == 2 else None
+    is_sequential = is_instance_by_name(network, "keras", "Sequential")
+    return getattr(_last_layer(network), "units", None) if is_sequential else None
+
+
+def _last_layer(network: Any) -> Any:
     layer = network
     while getattr(layer, "layers", None):
         layer = layer.layers[-1]
-    activation = getattr(layer, "activation", type(layer))
-    return str(getattr(activation, "__name__", "")).lower()
+    return layer
 
 
 def with_real_outputs(network: Any, x: Any, scale: Sequence[Sequence[float]]) -> Any:

@@ -24,7 +24,7 @@ from roleml.library.frameworks.scikit_learn.options import (
 )
 from roleml.library.frameworks.stored_code import MissingCodeError, without_objects
 from roleml.library.frameworks.target_scaling import scale_argument
-from roleml.library.frameworks.trial import Arguments, Trial
+from roleml.library.frameworks.trial import Arguments, ModelTask, Trial
 from roleml.library.models.arrays import as_labels
 from roleml.library.models.elements import is_instance_by_name
 from roleml.shared.errors import option_error
@@ -76,6 +76,14 @@ class ScikitLearn(Framework):
         scale = scale_argument(trial, is_torch_module=False)  # a fitted estimator keeps its own outputs
         arguments |= linear_models.consensus_argument(trial, _final_step(example), steps)
         return arguments | trial.task_arguments | scale | training
+
+    def task_of_model(self, trial: Trial) -> ModelTask | None:
+        from sklearn.base import is_classifier, is_regressor
+
+        estimator = _final_step(trial.specimen.example)
+        if is_classifier(estimator):
+            return ModelTask("classification")
+        return ModelTask("regression") if is_regressor(estimator) else None
 
     def alone(self, arguments: Arguments) -> Arguments:
         return {**arguments, "consensus": {"clients": 1}} if "consensus" in arguments else arguments

@@ -126,6 +126,10 @@ def default_loss_name(result: Any, task: str, outputs: int, match: str | None) -
             what = "values to predict"
         if task == "classification" and model_outputs > outputs:
             alternative = ", or list all 'classes'"
+        elif task == "classification" and model_outputs == 1:
+            alternative = ", or write 'task: regression'"
+        elif task == "regression" and outputs == 1:
+            alternative = ", or write 'task: classification' and list all 'classes'"
         else:
             alternative = ""
         raise ValueError(

@@ -184,6 +184,20 @@ def probe_module(
     return findings, not needs_sample and _accepts_input(module, blank)
 
 
+def count_outputs(module: nn.Module, batch: Any) -> tuple[int | None, str | None]:
+    """Return the number of a module's outputs for each sample, and their `last_operation`.
+
+    The number is None unless the outputs are one row for each sample. Raises ValueError if the module fails.
+    """
+    device = next((weight.device for weight in module.parameters()), torch.device("cpu"))
+    x, _, size = unpack_batch(batch, module, nn.Identity(), device)
+    outputs, _ = try_forward(module.eval(), x, device)
+    prediction = prediction_in(outputs)
+    if prediction is None or prediction.dim() not in (1, 2) or len(prediction) != size:
+        return None, None
+    return prediction[0].numel(), last_operation(prediction)
+
+
 def _match_first_target(
     prediction: torch.Tensor | None, targets: dict[Any, Any], settings: TrialSettings
 ) -> str | None:
