@@ -86,6 +86,22 @@ def has_own_travelling(spec: Any) -> bool:
     return method not in (Algorithm.travelling, FedBN.travelling)
 
 
+def server_state(algorithm: Algorithm) -> dict[str, Any]:
+    """Return the algorithm's entries in a coordinator's checkpoint."""
+    state: dict[str, Any] = {"algorithm": saved_state(algorithm)}
+    if isinstance(algorithm, FedBN) and algorithm.local_covers_layers:
+        state["local_covers_layers"] = True
+    return state
+
+
+def load_server_state(algorithm: Algorithm, checkpoint: Mapping[str, Any]) -> None:
+    """Restore the entries that `server_state` has returned."""
+    if "algorithm" in checkpoint:  # format 1 has no algorithms
+        algorithm.load_state_dict(checkpoint["algorithm"])
+    if isinstance(algorithm, FedBN):
+        algorithm.local_covers_layers = checkpoint.get("local_covers_layers", False)
+
+
 def saved_state(algorithm: Algorithm) -> dict[str, Any]:
     """Return the state for a checkpoint. Warn if the algorithm has changed attributes that it would lose."""
     if changed := unsaved_attributes(algorithm):

@@ -31,7 +31,7 @@ from roleml.library.rounds.aggregation import Aggregation
 from roleml.library.rounds.clients.participation import Participation
 from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.round import Round
-from roleml.library.rounds.server_downloads import downloads_for, share_changes
+from roleml.library.rounds.server_downloads import CompressingCoordinator, downloads_for, share_changes
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
 from roleml.library.updates.step import Stage
 from roleml.shared.errors import option_error
@@ -57,7 +57,7 @@ class EdgeAggregator(BaseAggregator):
         return total.next_model(), weight
 
 
-class Root(Coordinator):
+class Root(Coordinator, CompressingCoordinator):
     """The top of a hierarchy. It merges the relationship `aggregator`, and calls the clients only to test."""
 
     indirect_calls: Sequence[tuple[str, str]] = (("aggregator", "train2"),)

@@ -21,13 +21,12 @@ from roleml.library.rounds.clients.deadline import RoundDeadline
 from roleml.library.rounds.clients.participation import require_count_or_share, why_clients_may_be_late
 from roleml.library.rounds.clients.pool import ClientPool
 from roleml.library.rounds.clients.rotation import Rotation
-from roleml.library.rounds.coordinating import BaseCoordinator
 from roleml.library.rounds.metrics import Mode, mode_of
 from roleml.library.rounds.results.stopping import Goal, Progress
 from roleml.library.rounds.round import Round, sizes
 from roleml.library.rounds.schedules import Schedule, ScheduledNumber
 from roleml.library.rounds.selection import release_dropouts
-from roleml.library.rounds.server_downloads import downloads_for
+from roleml.library.rounds.server_downloads import CompressingCoordinator, downloads_for
 from roleml.library.updates.step import Cohort
 from roleml.shared.errors import option_error
 
@@ -35,7 +34,7 @@ from roleml.shared.errors import option_error
 FIRST_CONTACT_S = 5.0
 
 
-class FLCoordinator(BaseCoordinator):
+class FLCoordinator(CompressingCoordinator):
     """The role that keeps the server's model, and lets the clients improve it in rounds.
 
     In each round, it selects clients, sends them the model to train, merges their updates, and tests the

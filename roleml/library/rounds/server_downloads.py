@@ -1,22 +1,87 @@
-"""The link from the compressed changes of a server's model to the pool that sends them."""
+"""A server's option `downloads`: it compresses each change of the model, and tells the pool that sends it."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
+from roleml.library.frameworks.scikit_learn.options import NOT_FOR_WHOLE_FITS
+from roleml.library.models.disk_copies import copy_to_disk
+from roleml.library.models.parameters import params_to_read
 from roleml.library.rounds.clients.pool import ClientPool
+from roleml.library.rounds.coordinating import BaseCoordinator
+from roleml.library.rounds.results.solver import is_estimator
+from roleml.library.rounds.results.stopping import Progress
+from roleml.library.rounds.round import Round
 from roleml.library.rounds.sums.server_step import ServerStep
 from roleml.library.rounds.transfers.change_history import ChangeHistory, Link, model_digest
 from roleml.library.rounds.transfers.sent_models import KeptModels
-from roleml.library.updates.downloads import Downloads, read_downloads
+from roleml.library.rounds.unmoved import UnmovedWeights
+from roleml.library.updates.downloads import Downloads, Lost, read_downloads
 from roleml.library.updates.model_change import ModelChange
 from roleml.shared.accounting.payloads import payload_bytes
 
 #: The first change follows no other, and the second may begin a new run. A third such change is a fault.
 _MOST_UNLINKED = 2
+
+
+class CompressingCoordinator(BaseCoordinator):
+    """The base class of the coordinators that have the option `downloads`."""
+
+    #: the result of `downloads_for`, which a subclass sets
+    _compressed_downloads: Downloads | None = None
+    __lost: Lost = {}
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the progress, the weights, and the states of the algorithm and of all steps."""
+        state = super().state_dict()
+        if self._compressed_downloads:
+            steps = self._compressed_downloads.pipeline.state_dict()
+            state["compressed_downloads"] = {"lost": self.__lost, "steps": steps}
+        return state
+
+    def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
+        """Restore the state that `state_dict` has returned."""
+        if self._compressed_downloads and "compressed_downloads" in state_dict:
+            self.__lost = state_dict["compressed_downloads"]["lost"]
+            self._compressed_downloads.pipeline.load_state_dict(state_dict["compressed_downloads"]["steps"])
+        super().load_state_dict(state_dict)
+
+    def _run_rounds(self, rounds: int, train: Callable[[Progress], Round | str]) -> dict[str, Any] | None:
+        if self._compressed_downloads and is_estimator(self.model()):
+            self.require(hasattr(self.model().estimator, "partial_fit"), f"'downloads' {NOT_FOR_WHOLE_FITS}")
+        if self._interrupted is None:
+            self.__lost = {}
+        return super()._run_rounds(rounds, train)
+
+    def _watch_first_round(self, *, is_lossy: bool = False) -> UnmovedWeights:
+        return super()._watch_first_round(is_lossy=is_lossy or bool(self._compressed_downloads))
+
+    def _train_with_meter(self, train: Callable[[], Round], *, seamless: bool = False) -> Round:
+        if self._compressed_downloads:
+            train = partial(self.__train_and_compress, train, self._compressed_downloads)
+        return super()._train_with_meter(train, seamless=seamless)
+
+    def __train_and_compress(self, train: Callable[[], Round], downloads: Downloads) -> Round:
+        """Train a round, and replace its result by the model that the clients will have.
+
+        The proposal is read back from the model, so it has the types in which the next round sends it. It has
+        the server's noise already, so the compression costs no privacy.
+        """
+        server = self._merging
+        before = copy_to_disk(params_to_read(self.model()))
+        this = train()
+        proposed = server.entries.sent(params_to_read(self.model()))
+        after, self.__lost = downloads.next_model(
+            server.sent(before), server.sent(proposed), self.__lost, server.entries, this.shown
+        )
+        if isinstance(proposed, Mapping):  # an algorithm may send only a part
+            after = {**proposed, **after}
+        self.model().set_params(after)
+        return this
 
 
 class ChangeRecorder:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from roleml.core.context import RoleInstanceID
 from roleml.core.logs import warn_once
+from roleml.core.role.elements import Element
 from roleml.core.role.exceptions import ChannelNotFoundError
 from roleml.core.role.types import Message
+from roleml.library.floors import floors
 from roleml.library.models.arrays import named
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.runner import RoundRunner
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
@@ -45,52 +49,62 @@ class PersonalModels(OwnModels):
         self.update(state_dict["models"])
 
 
-@measuring()
-def store_personal_models(
-    aggregation: Aggregation,
-    params: Any,
-    collected: PersonalModels | None,
-    *,
-    without: Collection[RoleInstanceID],
-    timeout_s: float | None,
-) -> None:
-    """Store the model that each client would test, given the server's `params`. Warn of missing models.
+@dataclass(frozen=True)
+class PersonalClients:
+    """A coordinator's calls about the clients' personal models. They leave out clients that still train."""
 
-    Args:
-        collected: gets the models of simulated clients. It is None for sites, which keep their models.
-        without: the clients that are not asked, since they still train.
-    """
-    pool = aggregation.pool
-    logger = aggregation.role.logger
-    shared = aggregation.sent(params)
-    clients = sorted(pool.all(), key=lambda client: (len(client.actor_name), client))
-    if collected is not None:
-        collected.clear()
-        client_bytes = payload_bytes(params)
-        if aggregation.algorithm.partial is True:
-            client_bytes -= payload_bytes(shared)
-        most = min(MOST_CLIENTS, max(1, MOST_BYTES // max(1, client_bytes)))
-        if len(clients) > most:
-            warn_once(
-                logger,
-                f"the run keeps the personal models of only the first {most:,} of {len(clients):,} clients, "
-                f"since its limits are {MOST_CLIENTS:,} models and {size(MOST_BYTES)}",
-            )
-            del clients[most:]
-    reachable = set(pool.expected()).difference(without)
-    message = Message({}, {"update": shared})
-    reasons = dict.fromkeys(clients, "offline or late")
-    with pool.calls("store-personal-model") as calls:
-        calls.ask({client: message for client in clients if client in reachable})
-        for answer in calls.until(Deadline(timeout_s)):
-            if answer.error is None:
-                del reasons[answer.client]
-                if collected is not None and answer.value is not None:
-                    collected[answer.client] = copy_to_disk(answer.value)
-            elif isinstance(answer.error, ChannelNotFoundError):
-                reasons[answer.client] = "it needs RoleML 1.0.0"
-            elif not answer.lost:
-                reasons[answer.client] = str(answer.error)
-    if reasons:
-        missing = [f"{client.actor_name} ({reason})" for client, reason in reasons.items()]
-        warn_once(logger, f"no personal model is stored for {some_of(missing, 3)}")
+    runner: RoundRunner
+    aggregation: Aggregation
+    #: gets the models of simulated clients, if it is implemented. Sites keep their models.
+    collected: Element[PersonalModels]
+    timeout_s: Callable[[], float | None]
+    #: True if the clients' scores in the result are those of the best round, and not of a final test
+    only_validate: bool
+
+    def forget_models(self) -> None:
+        """Drop the models that a simulation has collected."""
+        if self.collected.implemented:
+            self.collected().clear()
+
+    @measuring()
+    def store_models(self, model: Any) -> None:
+        """Store the model that each client would test, given the server's `model`. Warn of missing models."""
+        if not (self.collected.implemented or floors().is_hub):
+            return
+        collected = self.collected() if self.collected.implemented else None
+        aggregation = self.aggregation
+        params = model.get_params()
+        pool = aggregation.pool
+        logger = aggregation.role.logger
+        shared = aggregation.sent(params)
+        clients = sorted(pool.all(), key=lambda client: (len(client.actor_name), client))
+        if collected is not None:
+            collected.clear()
+            client_bytes = payload_bytes(params)
+            if aggregation.algorithm.partial is True:
+                client_bytes -= payload_bytes(shared)
+            most = min(MOST_CLIENTS, max(1, MOST_BYTES // max(1, client_bytes)))
+            if len(clients) > most:
+                warn_once(
+                    logger,
+                    f"the run keeps the personal models of only the first {most:,} of {len(clients):,} "
+                    f"clients, since its limits are {MOST_CLIENTS:,} models and {size(MOST_BYTES)}",
+                )
+                del clients[most:]
+        reachable = set(pool.expected()).difference(self.runner.calls.missing)
+        message = Message({}, {"update": shared})
+        reasons = dict.fromkeys(clients, "offline or late")
+        with pool.calls("store-personal-model") as calls:
+            calls.ask({client: message for client in clients if client in reachable})
+            for answer in calls.until(Deadline(self.timeout_s())):
+                if answer.error is None:
+                    del reasons[answer.client]
+                    if collected is not None and answer.value is not None:
+                        collected[answer.client] = copy_to_disk(answer.value)
+                elif isinstance(answer.error, ChannelNotFoundError):
+                    reasons[answer.client] = "it needs RoleML 1.0.0"
+                elif not answer.lost:
+                    reasons[answer.client] = str(answer.error)
+        if reasons:
+            missing = [f"{client.actor_name} ({reason})" for client, reason in reasons.items()]
+            warn_once(logger, f"no personal model is stored for {some_of(missing, 3)}")

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from roleml.library.caveats import CaveatKind
 from roleml.library.frameworks.scikit_learn.options import UNTIL_CONVERGED
 from roleml.library.models.elements import is_instance_by_name
+from roleml.library.recorder.entries import CAVEATS, SOLVER_END
+from roleml.library.rounds.results.choice import BestRound, RunParts
+from roleml.library.rounds.results.stopping import Best, Progress
 from roleml.library.rounds.round import Round
 from roleml.library.updates.pipeline import Pipeline
 from roleml.library.updates.secure import WIDER
@@ -88,6 +93,46 @@ class Solver:
         if getattr(model.estimator, "class_weight", None) == "balanced":
             kinds.append(CaveatKind.BALANCED_BY_CLIENT)
         return kinds
+
+
+class EstimatorFit(BestRound):
+    """The best or last round of an estimator, with caveats on how it differs from the fit on all rows."""
+
+    def __init__(self, run: RunParts, state: Mapping[str, Any]) -> None:
+        super().__init__(run)
+        self._solver = Solver(**state.get("solver", {}))
+
+    def state_dict(self) -> dict[str, Any]:
+        return {} if self._solver.mean is None else {"solver": dict(vars(self._solver))}
+
+    def reason_to_stop(self) -> str | None:
+        return self._solver.reason_to_stop(self._run.model())
+
+    def conclude(self, progress: Progress) -> None:
+        if not progress.rounds_done:
+            return
+        kinds = self._solver.caveats(self._run.model(), self._run.aggregation.updates)
+        if kinds and self._run.merges_clients():
+            self._run.metrics.log(progress.rounds_done, **{CAVEATS: [kind.value for kind in kinds]})
+        elif reason := self.reason_to_stop():
+            self._run.metrics.log(progress.rounds_done, **{SOLVER_END: reason})
+
+
+class ConvergedFit(EstimatorFit):
+    """The last round of a solver, which is the closest to the fit on all rows."""
+
+    reports_client_scores = ends_by_itself = True
+
+    def after_training(self, this: Round) -> None:
+        self._solver.complete_round(self._run.model(), this)
+
+    def conclude(self, progress: Progress) -> None:
+        if progress.rounds_done and (progress.best or progress.clients_validate):
+            value = progress.best.value if progress.best else math.nan
+            params = self._run.model().get_params()
+            progress.best = Best(progress.rounds_done - 1, value, progress.result or {}, params)
+            progress.runner_up = None
+        super().conclude(progress)
 
 
 def _count_rows(current_round: Round) -> float:
