@@ -274,42 +274,13 @@ MOVED: dict[str, str] = {
     "roleml.library.roles.peers": "roleml.library.peers",
     "roleml.library.roles.recorder": "roleml.library.recorder",
     "roleml.library.roles.trainer": "roleml.library.trainers",
-    "roleml.library.rounds.absences": "roleml.library.rounds.clients.absences",
-    "roleml.library.rounds.aggregator": "roleml.library.rounds.sums.aggregator",
-    "roleml.library.rounds.answers": "roleml.library.rounds.clients.answers",
-    "roleml.library.rounds.baselines": "roleml.library.rounds.results.baselines",
-    "roleml.library.rounds.change_history": "roleml.library.rounds.transfers.change_history",
-    "roleml.library.rounds.changed_frozen": "roleml.library.rounds.sums.changed_frozen",
     "roleml.library.rounds.compat": "roleml.library.rounds.sums.partial_sum",
-    "roleml.library.rounds.cost": "roleml.library.rounds.results.cost",
     "roleml.library.rounds.current_client": "roleml.library.trainers.current_client",
-    "roleml.library.rounds.deadline": "roleml.library.rounds.clients.deadline",
-    "roleml.library.rounds.digest_exchange": "roleml.library.rounds.transfers.digest_exchange",
-    "roleml.library.rounds.evaluation": "roleml.library.rounds.results.evaluation",
-    "roleml.library.rounds.grouped_sums": "roleml.library.rounds.sums.grouped_sums",
     "roleml.library.rounds.local_training": "roleml.library.trainers.local_training",
-    "roleml.library.rounds.masked_sum": "roleml.library.rounds.sums.masked_sum",
     "roleml.library.rounds.memory": "roleml.library.trainers.memory",
-    "roleml.library.rounds.merger_rules": "roleml.library.rounds.sums.merger_rules",
-    "roleml.library.rounds.model_version": "roleml.library.rounds.transfers.model_version",
-    "roleml.library.rounds.partial_sum": "roleml.library.rounds.sums.partial_sum",
-    "roleml.library.rounds.participation": "roleml.library.rounds.clients.participation",
-    "roleml.library.rounds.personal_models": "roleml.library.rounds.results.personal_models",
-    "roleml.library.rounds.pings": "roleml.library.rounds.clients.pings",
     "roleml.library.rounds.planner": "roleml.library.trainers.planner",
-    "roleml.library.rounds.pool": "roleml.library.rounds.clients.pool",
-    "roleml.library.rounds.presence": "roleml.library.rounds.clients.presence",
-    "roleml.library.rounds.rotation": "roleml.library.rounds.clients.rotation",
-    "roleml.library.rounds.sampled_evaluation": "roleml.library.rounds.results.sampled_evaluation",
     "roleml.library.rounds.scores": "roleml.library.scoring.tally",
-    "roleml.library.rounds.secure_sums": "roleml.library.rounds.sums.secure_sums",
     "roleml.library.rounds.seeding": "roleml.library.trainers.seeding",
-    "roleml.library.rounds.sent_changes": "roleml.library.rounds.transfers.sent_changes",
-    "roleml.library.rounds.sent_models": "roleml.library.rounds.transfers.sent_models",
-    "roleml.library.rounds.server_step": "roleml.library.rounds.sums.server_step",
-    "roleml.library.rounds.solver": "roleml.library.rounds.results.solver",
-    "roleml.library.rounds.stopping": "roleml.library.rounds.results.stopping",
-    "roleml.library.rounds.stored_scores": "roleml.library.rounds.results.stored_scores",
     "roleml.library.rounds.uncertainty": "roleml.library.scoring.uncertainty",
     "roleml.library.scripts": "roleml.library.script_clients",
     "roleml.library.short_form": "roleml.experiments.short_form",
@@ -383,6 +354,17 @@ MOVED: dict[str, str] = {
     "roleml.simulation.worker": "roleml.simulation.worker_processes.serving",
     "roleml.simulation.workers": "roleml.simulation.worker_processes.handles",
 }
+#: a folder of `roleml.library.rounds` -> the modules that have moved into it
+_FOLDERS_OF_ROUNDS = {
+    "clients": "absences answers deadline participation pings pool presence rotation",
+    "results": "baselines cost evaluation personal_models sampled_evaluation solver stopping stored_scores",
+    "sums": "aggregator changed_frozen grouped_sums masked_sum merger_rules "
+    "partial_sum secure_sums server_step",
+    "transfers": "change_history digest_exchange model_version sent_changes sent_models",
+}
+for _folder, _modules in _FOLDERS_OF_ROUNDS.items():
+    for _module in _modules.split():
+        MOVED[f"roleml.library.rounds.{_module}"] = f"roleml.library.rounds.{_folder}.{_module}"
 
 #: old path of a name in a module -> its current path
 RENAMED: dict[str, str] = {
