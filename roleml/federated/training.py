@@ -19,6 +19,8 @@ from roleml.federated.keyword_arguments import FilePath, StatisticsKeywords, Tra
 from roleml.federated.overview import Overview
 from roleml.federated.results import Evaluated, Trained
 from roleml.federated.trees_and_statistics import overview_of
+from roleml.library.data.common.options import PER_SAMPLE, has_sample_values
+from roleml.library.data.common.sample_values import SampleValues
 from roleml.library.models.elements import is_instance_by_name
 from roleml.library.recorder.progress import PlainDisplay
 from roleml.runs.finding import find_folder
@@ -26,7 +28,7 @@ from roleml.runs.report.page import write
 from roleml.runs.run import Run
 from roleml.runs.statistics.result import Statistics
 from roleml.shared.importing import importing_from
-from roleml.shared.named import as_named, as_plain
+from roleml.shared.named import Named, as_named, as_plain
 from roleml.shared.output import fitted, showing_progress
 from roleml.shared.usage import CommandError
 from roleml.simulation import Experiment, Outcome, run
@@ -292,6 +294,8 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
             continue
         if name in _DATA_OPTIONS and not _is_path_or_fraction(value):
             section[name] = as_named(value)
+        elif name in PER_SAMPLE and has_sample_values(value):
+            section[name] = _named_sample_values(name, value)
         elif name == "device" and is_instance_by_name(value, "torch", "device"):
             section[name] = str(value)
         else:
@@ -300,6 +304,12 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
     if section.get("test_only"):
         run_name = "test" if run_name == "train" else f"{run_name}-test"
     return Experiment(Path(f"{run_name}.yaml").absolute(), {form.name: section})
+
+
+def _named_sample_values(option: str, array: Any) -> Named:
+    """Return the array of `by` or `group` under a name with its checksum, which is all that a run stores."""
+    values = SampleValues.of(option, array)
+    return Named(str(values), values)
 
 
 def _default_run_name(options: dict[str, Any]) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 from roleml.core.actor import rng_state
 from roleml.experiments.checks.inputs import hidden_labels_warning
 from roleml.experiments.short_form.compiling.description import Description, MethodDescription
-from roleml.experiments.short_form.looking.models import build_once, trial_of
+from roleml.experiments.short_form.looking.models import build_once, explaining_flattened_columns, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.data.common.options import PARTS
@@ -53,7 +53,9 @@ def try_model(plan: Plan, description: Description, data: Data | None, output: P
         if plan.stored.seed is None:  # a resumed run's algorithm gets its rules from the checkpoint
             _refuse_sparse_tensors(algorithm.travelling(model.get_params()))
         if method.metric is not None and data is not None and data.size("validation"):
-            _require_metric(plan, method, _test_first_batch(plan, stand_in or model, data))
+            with explaining_flattened_columns(data):
+                measured = _test_first_batch(plan, stand_in or model, data)
+            _require_metric(plan, method, measured)
         if data is not None and data.source.layout is not None and not plan.options.script:
             # the user's own test may need a whole part, as an AUC needs both classes
             has_own_test = choice.framework.has_own_loop or plan.options.evaluate

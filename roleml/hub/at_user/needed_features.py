@@ -29,7 +29,7 @@ from roleml.runs.config_reader import (
     type_of,
 )
 from roleml.runs.settings import settings as values_in
-from roleml.shared.collections.nested import value_at
+from roleml.shared.collections.nested import mapping_at, value_at
 
 
 def needed_features(
@@ -47,6 +47,8 @@ def needed_features(
         "reader": any(options.get("reader") for options in readings_in(roles)),
         "loader_workers": any(options.get("loader_workers") is not None for options in readings_in(roles)),
         "scale_pixels": any(options.get("scale_pixels") is not None for options in readings_in(roles)),
+        "channel_axis": any(map(_has_channel_axis, readings_in(roles))),
+        "groups in npz files": any(map(_groups_arrays, readings_in(roles))),
         "batch sizes of tests": any(options.get(REBATCHED_PARTS) for options in readings_in(roles)),
         "secret augmentation": any(_augments_records_without_workers(role, draws=draws) for role in roles),
         "stored streams": sampled is not None and sampled.needs_stored_streams,
@@ -94,6 +96,20 @@ def _sets_nesterov_of_fedavgm(config: Mapping[str, Any]) -> bool:
     values = {each.path: each.value for each in values_in(config)}
     names = [values.get((*path[:-2], "type")) for path in values if path[-2:] == ("options", "nesterov")]
     return any(re.fullmatch(r"(roleml\..+\.)?fedavgm", str(name).lower()) for name in names)
+
+
+def _has_channel_axis(reading: Mapping[str, Any]) -> bool:
+    """Return True if data have the option `channel_axis`, or a schema with scales for another axis."""
+    return reading.get("channel_axis") is not None or "channel_axis" in mapping_at(reading, "schema")
+
+
+def _groups_arrays(reading: Mapping[str, Any]) -> bool:
+    """Return True if `group` is the key of an `.npz` file. Other images may come with columns."""
+    if not reading.get("group"):
+        return False
+    shape = value_at(reading, "schema", "shape") or ()
+    are_arrays = len(shape) not in (0, 3) and not value_at(reading, "schema", "inputs")
+    return are_arrays or str(reading.get("source")).lower().endswith(".npz")
 
 
 def _reads_conversations(reading: Mapping[str, Any]) -> bool:

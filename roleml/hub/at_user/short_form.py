@@ -25,7 +25,8 @@ from roleml.experiments.validation import validate_for_devices
 from roleml.hub.at_user.schema_study import OWN_SCHEMA, secure_sum_threshold
 from roleml.hub.common.submission import CLIENTS, DATA, SCRIPT, NoSampleError
 from roleml.library.algorithms.registry import needs_fixed_clients
-from roleml.library.data.common.options import DIVISION
+from roleml.library.data.common.options import DIVISION, PER_SAMPLE
+from roleml.library.data.common.sample_values import SampleValues
 from roleml.library.data.data import Data
 from roleml.library.data.tables.formats import FORMATS
 from roleml.library.scoring.tally import OF_NUMBERS
@@ -34,7 +35,7 @@ from roleml.runs.settings import settings as values_in
 from roleml.shared.collections.nested import mapping_at
 from roleml.shared.errors import option_error
 from roleml.shared.importing import load_definition
-from roleml.shared.named import Named
+from roleml.shared.named import Named, with_objects
 from roleml.shared.usage import CommandError
 
 logger = logging.getLogger("roleml.hub")
@@ -168,6 +169,13 @@ def _data_set_name(source: Any) -> str:
 
 def _refuse_objects_as_data(plan: Plan) -> None:
     """Raise ValueError if the data are a Python object, which a site would replace by its own files."""
+    for name in PER_SAMPLE:
+        if isinstance(with_objects(getattr(plan.options, name)), SampleValues):
+            raise option_error(
+                name,
+                "is an array, which only describes the samples on this machine; name a column of the sites' "
+                "tables, or a key of their .npz files",
+            )
     for each in values_in({name: plan.given.get(name) for name in ("data", "validation", "test")}):
         if isinstance(each.value, Named) or _names_object(plan.located(each.value)):
             raise option_error(

@@ -185,8 +185,9 @@ def _read_in_one_way(
         data = source
         options = DataOptions.checked({**vars(source.options), **arguments})
         for name in arguments.keys() - _BATCH_OPTIONS:
+            value = getattr(options, name)
             used_value = getattr(data.options, name)
-            if arguments[name] is not used_value and arguments[name] != used_value:
+            if value is not used_value and value != used_value:
                 raise ValueError(f"the data are already read and divided; pass {name!r} to 'read'")
     else:
         options = DataOptions.checked(arguments)

@@ -21,6 +21,7 @@ from roleml.library.data.batching.batches import Batches, Share
 from roleml.library.data.batching.stream_batches import share_class
 from roleml.library.data.common.batch_transform import BatchTransform
 from roleml.library.data.common.cache import Cache
+from roleml.library.data.common.channels import axis_warning, may_have_channels_last, require_channel_axis
 from roleml.library.data.common.decisions import LOADS_AS_RELEASED, decisions_as_text
 from roleml.library.data.common.options import FOUND_SLOW, IN_STEPS, PARTS, STORED_DECISIONS, DataOptions
 from roleml.library.data.common.rare_targets import RareTargets, samples_without_rare_targets
@@ -52,6 +53,8 @@ _READ_ATTRIBUTES = (
     *("name", "source", "options", "targets", "warnings", "rebatched_parts", "parts", "clients", "schema"),
     *("_division_error", "_given", "_samples", "_take", "_inputs_error"),
 )
+#: the samples that show which axis has the channels
+_AXIS_SAMPLES = 64
 _read_later_lock = threading.RLock()
 _collected_cache: Cache[Data] = Cache()
 
@@ -107,6 +110,7 @@ class Data:
                 f"the samples of {name} have the shape {shape}, and the others {self.schema.shape}"
             )
         self.schema = replace(self.schema, shape=shape)
+        require_channel_axis(self.schema, options)
         self._inputs_error = source.inputs_error(name)
 
     if not TYPE_CHECKING:  # else each misspelt attribute would pass
@@ -483,13 +487,27 @@ class Data:
     def transform_warnings(self) -> list[str]:
         """Return warnings about transforms that may move the pixels of an image but not those of its mask.
 
+        A further warning says which axis `normalize` has scaled, if that is in doubt.
         Raise ValueError if preprocessing options are set for batches that bypass preprocessing (`raw`).
         """
         options = self.options
         self.source.check_preprocessing(options)
         if not (options.augment or options.transforms) or self.targets.y.ndim < 3:
+            return [*self._axis_warnings]
+        transform = BatchTransform(self.schema, "train", options)
+        return [*self._axis_warnings, *transform.warnings(self.schema.shape, self.targets.shape)]
+
+    @cached_property
+    def _axis_warnings(self) -> list[str]:
+        """A warning if `normalize` has scaled axis 1 by default, and the channels may come last."""
+        options = self.options
+        source = self.source
+        if not self.schema.mean or options.channel_axis is not None or options.schema or source.files:
             return []
-        return BatchTransform(self.schema, "train", options).warnings(self.schema.shape, self.targets.shape)
+        samples = None
+        if len(self.schema.shape) == 2 and not (source.may_change or options.transforms):
+            samples = source.take(self.parts.indices("all")[:_AXIS_SAMPLES])
+        return [axis_warning(self.schema.shape)] if may_have_channels_last(self.schema.shape, samples) else []
 
     def _infer_schema(self) -> Schema:
         """Build the schema: the task, classes, input columns, and the training means and

@@ -18,6 +18,7 @@ from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.source import Source
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.splits.holdout import group_keys
+from roleml.library.data.splits.overlapping_windows import overlaps_training
 from roleml.library.data.splits.partition import generator_of
 from roleml.library.data.splits.parts import Parts
 from roleml.library.data.splits.sample_hashes import duplicate_fraction
@@ -30,7 +31,7 @@ from roleml.library.data.tables.group_columns import (
     chance_to_differ,
     groups_in,
     is_constant_per_identifier,
-    is_identifier_name,
+    is_group_name,
 )
 from roleml.library.data.tables.table_source import table_behind
 
@@ -66,7 +67,23 @@ def find_leaks(source: Source, targets: Targets, parts: Parts, options: DataOpti
             f"{source.noun}, so the score is too good; remove the copies, or name a column that they share "
             "as 'group'"
         )
-    return notes
+    return notes + _overlap_notes(source, parts)
+
+
+def _overlap_notes(source: Source, parts: Parts) -> list[str]:
+    """Return a note if the test set or the validation set has windows that overlap those for training."""
+    train = parts.indices("train")
+    if table_behind(source) is None:
+        remedy = "pass later windows as 'test' and 'validation', or an array of their recordings as 'group'"
+    else:
+        remedy = "name a column as 'time_column' or 'group', or pass later rows as 'test' and 'validation'"
+    for part in ("test", "validation"):
+        if overlaps_training(source, train, parts.indices(part)):
+            return [
+                f"neighbouring {source.noun} are overlapping windows, and the split is random, so the {part} "
+                f"score is too good; {remedy}"
+            ]
+    return []
 
 
 class _LeakSearch:
@@ -124,7 +141,7 @@ class _LeakSearch:
                 f"rows with the same {identifier!r} are in several parts, so the test score says little "
                 f"about new ones; {remedy} write 'group: {identifier}'"
             )
-            if identifier in self._inputs and not is_identifier_name(identifier):
+            if identifier in self._inputs and not is_group_name(identifier):
                 note += f", or 'ignore: [{identifier}]' if it is a code for the target"
             yield note
         time = key_of(self._options.time_column)
@@ -186,7 +203,7 @@ class _LeakSearch:
         if self._rows is None:  # the options that help need names
             return {}
         names = [name for name, kind in self._kinds.items() if kind != "vector"]
-        marked = [name for name in names if self._kinds[name] == "date" or is_identifier_name(name)]
+        marked = [name for name in names if self._kinds[name] == "date" or is_group_name(name)]
         chosen = dict.fromkeys(
             [*marked[:_SEARCHED_COLUMNS], *names[: _SEARCHED_COLUMNS // 2], *names[-_SEARCHED_COLUMNS // 2 :]]
         )
@@ -226,7 +243,7 @@ class _LeakSearch:
         clients = set(map(key_of, listed(options.by)))
         for name, values in columns.items():
             known = values[~np.isnan(values)]
-            is_named = is_identifier_name(name)
+            is_named = is_group_name(name)
             if self._kinds[name] == "date" or (known % 1).any():
                 continue
             count = len(np.unique(known))

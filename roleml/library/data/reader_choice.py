@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.library.data.array_options import apply_arrays, options_with_arrays
 from roleml.library.data.builtin.mnist import read_parts
 from roleml.library.data.common.empty_clients import find_empty_clients
 from roleml.library.data.common.folder_layout import PART_NAMES, PlacedFile, detect_splits, folders_in
@@ -40,6 +41,7 @@ from roleml.library.data.in_python.keras_data import (
     samples_of_batches,
     warnings_for_single_pass,
 )
+from roleml.library.data.in_python.npz_files import NpzPair, read_npz
 from roleml.library.data.in_python.object_reader import image_column, is_itemised, read_objects
 from roleml.library.data.in_python.streams import (
     UnreadStreamsError,
@@ -113,6 +115,14 @@ def open_source(
     else:
         pieces = stopped.pieces
         warnings += stopped.warnings
+    is_folder = options.reader is None and isinstance(source, str | os.PathLike) and os.path.isdir(source)
+    with_arrays = options_with_arrays(pieces, options, is_folder=is_folder)
+    given = options
+    options = replace(
+        options,
+        by=None if "by" in with_arrays else options.by,
+        group=None if "group" in with_arrays else options.group,
+    )
     for_training = next((each.content for each in pieces if each.part in (None, "train")), None)
     if not loads_as_released:
         may_store_whole = not (in_steps or restarts_each_pass)
@@ -168,12 +178,13 @@ def open_source(
 
         readers["image folders"] = partial(read_folders, held_out=excluded)
     samples = readers[kinds.pop()](pieces, options)
+    apply_arrays(samples, pieces, given, with_arrays)
     has_work_for_workers = samples.noun == "images" or samples.reads_on_demand or samples.may_change
     if options.loader_workers and not has_work_for_workers:
         raise option_error(
             "loader_workers", "is for images, and for datasets and loaders with a length; remove it"
         )
-    drop_samples_without_group_or_time(samples, options)
+    drop_samples_without_group_or_time(samples, given)
     samples.warnings += [each for each in warnings if each != _UNUSED_IMAGES or not samples.files]
     samples.held_out_warning = samples.held_out_warning or warning_for_names(listed_paths or pieces)
     if _has_splits(source) and not any(map(_has_splits, source)):
@@ -182,7 +193,7 @@ def open_source(
         samples.warnings.append(samples.held_out_warning)
     samples.empty_clients = find_empty_clients(source, passed, samples.owners)
     # the clients of a reader are sorted by name, as real sites are
-    if isinstance(source, list | tuple) and not options.by and options.reader is None:
+    if isinstance(source, list | tuple) and not given.by and options.reader is None:
         samples.clients = list(dict.fromkeys(each.client for each in passed if each.client))
     return samples
 
@@ -369,7 +380,7 @@ def _expand(piece: Piece, options: DataOptions, warnings: list[str]) -> Iterator
         if parts and others:
             warnings.append(f"left out, as these are not names of parts: {some(sorted(others))}")
     elif isinstance(content, list | tuple) and _is_xy_pair(content):
-        yield Piece(tuple(content), client, part)
+        yield piece if isinstance(content, NpzPair) else Piece(tuple(content), client, part)
         return
     elif client is not None and part is None and _is_tuple_of_splits(content):
         inner = [
@@ -590,31 +601,12 @@ def _load_as_object(path: Path, name: str) -> Any:
                 raise  # the module exists, and lacks what it imports
             raise missing from error
     if suffix_of(path) == ".npz":
-        with np.load(path) as file:
-            arrays = {_keras_array_name(key.lower()): file[key] for key in file}
-        pairs = {
-            key[2:] or "train": (x, arrays.get(f"y{key[1:]}")) for key, x in arrays.items() if key[0] == "x"
-        }
-        if not pairs or any(y is None for _, y in pairs.values()):
-            raise ValueError(f"{path} has {some(arrays)}; it needs x and y, or x_train, y_train and so on")
-        return pairs
+        return read_npz(path)
     if (path / "dataset_dict.json").exists() or (
         (path / "state.json").exists() and any(path.glob("*.arrow"))
     ):
         return extra("datasets", "datasets", path).load_from_disk(str(path))
     return read_parts(path) or None
-
-
-def _keras_array_name(key: str) -> str:
-    """Convert an array name in an `.npz` file from MedMNIST's style to that of Keras.
-
-    `train_images` gives `x_train`, and `train_labels` gives `y_train`. Unknown names stay unchanged.
-    """
-    part, _, kind = key.rpartition("_")
-    axis = {"images": "x", "x": "x", "labels": "y", "y": "y"}.get(kind)
-    if axis:
-        return f"{axis}_{part}".rstrip("_")
-    return key
 
 
 def _load_if_image_parquet(path: Path) -> Any:

@@ -28,8 +28,14 @@ class SchemaMatcher:
         shape = data_schema.shape
         if inputs and self.model_schema.inputs:
             shape = self.model_schema.shape
+        model = self.model_schema
         return replace(
-            data_schema, inputs=inputs, shape=shape, mean=self.model_schema.mean, std=self.model_schema.std
+            data_schema,
+            inputs=inputs,
+            shape=shape,
+            mean=model.mean,
+            std=model.std,
+            channel_axis=model.channel_axis,
         )
 
     def match_inputs_and_target(self, data_schema: Schema, *, may_add_classes: bool) -> Schema:

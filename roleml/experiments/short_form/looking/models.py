@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from roleml.experiments.short_form.choices.schedules import base_rate
 from roleml.experiments.short_form.looking.plan import Plan
+from roleml.library.data.data import Data
+from roleml.library.data.tables.table_source import table_behind
 from roleml.library.frameworks.base import Framework
 from roleml.library.frameworks.own_classes import OwnClass
 from roleml.library.frameworks.table import ModelChoice, all_frameworks, framework_of
@@ -18,7 +22,7 @@ from roleml.library.models.recognition import is_of_unsupported_framework
 from roleml.library.updates.pipeline import read_steps
 from roleml.library.updates.step import Stage
 from roleml.names import SHORT_NAMES
-from roleml.shared.errors import option_error
+from roleml.shared.errors import option_error, option_of
 from roleml.shared.extras import missing_extra
 from roleml.shared.importing import as_definition
 from roleml.shared.named import Named
@@ -43,7 +47,8 @@ def choose_model(plan: Plan) -> ModelChoice:
     if plan.schema.task == "none" and not is_named:
         raise option_error("data", "have no labels; name their column as 'target', or pass (x, y), or (x, x)")
     framework = framework_for(trial)
-    plan.tried_model = ModelChoice(framework.wrapper, framework.wrap(trial))
+    with explaining_flattened_columns(plan.data):
+        plan.tried_model = ModelChoice(framework.wrapper, framework.wrap(trial))
     return plan.tried_model
 
 
@@ -51,8 +56,29 @@ def rehearsed_model(plan: Plan) -> ModelChoice:
     """Return `choose_model`, completed by a short training. Call it once the batches have their format."""
     model = choose_model(plan)
     trial = trial_of(plan)
-    further = framework_for(trial).rehearse(trial, model.arguments)
+    with explaining_flattened_columns(plan.data):
+        further = framework_for(trial).rehearse(trial, model.arguments)
     return ModelChoice(model.wrapper, model.arguments | further)
+
+
+@contextmanager
+def explaining_flattened_columns(data: Data | None) -> Iterator[None]:
+    """Add to a model's error in this block that it has got a table's column of matrices as a vector."""
+    try:
+        yield
+    except (ValueError, RuntimeError) as error:
+        table = None if data is None else table_behind(data.source)
+        if table is None or option_of(error) not in ("", "model"):
+            raise
+        for name in table.inputs:
+            shape = table.table.columns[name].shape
+            if len(shape) > 1:
+                raise ValueError(
+                    f"{error}. The column {name!r} has matrices of the shape {shape}, which a table flattens "
+                    f"to {math.prod(shape):,} numbers; reshape them in the model, or pass arrays (x, y), "
+                    "with further arrays as 'by' and 'group'"
+                ) from error
+        raise
 
 
 def build_once(plan: Plan, element: Mapping[str, Any]) -> Any:

@@ -88,9 +88,23 @@ class BatchTransform:
         """Standardise each channel of a batch if the schema has means, and return a contiguous array."""
         if self._schema.mean:
             scales = (self._schema.mean, self._schema.std)
-            mean, std = np.array(scales).reshape(2, -1, *[1] * (x.ndim - 2))
+            later_axes = x.ndim - 1 - self._channel_axis(x)
+            mean, std = np.array(scales).reshape(2, -1, *[1] * later_axes)
             x = ((x - mean) / np.where(std, std, 1)).astype(np.float32)
         return np.ascontiguousarray(x)  # torch keeps the order in memory, and 'view' fails on any other
+
+    def _channel_axis(self, x: Array) -> int:
+        """Return the axis with a batch's channels. Raise ValueError if it does not fit the scales."""
+        schema = self._schema
+        if schema.channel_axis == 1:
+            return 1
+        has_other_axes = schema.shape and x.ndim != len(schema.shape) + 1
+        if has_other_axes or x.shape[schema.channel_axis] != len(schema.mean):
+            raise ValueError(
+                f"the samples have the shape {x.shape[1:]}, and the scales are for {schema.shape}, with the "
+                f"channels on axis {schema.channel_axis} of a batch"
+            )
+        return schema.channel_axis % x.ndim
 
     def _apply_transforms(self, sample: Array, transforms: Sequence[Any]) -> Array:
         """Pass one sample through `transforms` as a torch tensor, and return the result as an array."""

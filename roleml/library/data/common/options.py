@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Set, Sized
 from dataclasses import dataclass, fields
+from numbers import Integral
 from typing import Annotated, Any, Literal, get_args
 
 from roleml.core.builders.option_values import check_range
@@ -18,6 +19,8 @@ Task = Literal["classification", "regression", "multilabel", "text"]
 PARTS: tuple[Part, ...] = get_args(Part)
 #: the options that divide data among simulated clients
 DIVISION = ("by", "clients", "alpha", "classes_per_client", "sizes", "division")
+#: the options that take an array with a value for each sample, in place of the name of a column
+PER_SAMPLE = ("by", "group")
 #: the options of data that say how a table is written
 OF_FILES = ("header", "delimiter", "decimal", "dates", "encoding", "missing", "sheet", "rename")
 #: the argument of `read` with which a continued run gets its schema and parts: see `decisions.py`
@@ -70,7 +73,8 @@ class ReadOptions:
     by: Annotated[
         Any,
         Option(
-            "the column that assigns each row to a client, or 'folder' or 'file'",
+            "the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or "
+            "'file'",
             group=HelpGroup.DIVIDING,
             on_sites=False,
             for_statistics=True,
@@ -95,9 +99,11 @@ class ReadOptions:
     group: Annotated[
         str | None,
         Option(
-            "a column such as the patient; rows with the same value stay in one split",
+            "a column such as the patient, an array, or a key of an .npz file; samples with the same value "
+            "stay in one split",
             group=HelpGroup.TESTING,
             in_tests="used",
+            python_type="str | Sequence[Any] | Array",
         ),
     ] = None
     time_column: Annotated[
@@ -381,9 +387,25 @@ class DataOptions(BatchOptions, ReadOptions):
             in_tests="used",
         ),
     ] = None
+    channel_axis: Annotated[
+        int | None,
+        Option(
+            "the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as "
+            "(samples, steps, sensors)",
+            group=HelpGroup.READING,
+            in_tests="used",
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         """Validate the options. Raise ValueError if one is invalid, or contradicts another."""
+        for name in PER_SAMPLE:
+            if has_sample_values(getattr(self, name)):
+                from roleml.library.data.common.sample_values import SampleValues  # needs NumPy
+
+                object.__setattr__(self, name, SampleValues.of(name, getattr(self, name)))
+        if self.channel_axis is not None and not isinstance(self.channel_axis, Integral):
+            raise option_error("channel_axis", f"is {self.channel_axis!r}; write a number, such as -1")
         for declared in declared_options(DataOptions):
             value = getattr(self, declared.name)
             if value is not None:
@@ -457,6 +479,13 @@ class DataOptions(BatchOptions, ReadOptions):
         """
         value = getattr(self, part)
         return float(value) if isinstance(value, int | float) else 0.0
+
+
+def has_sample_values(value: Any) -> bool:
+    """Return True if the value of `by` or `group` is an array. A list with one item names a column."""
+    if isinstance(value, str | bytes | Mapping | Set) or getattr(value, "ndim", None) == 0:
+        return False
+    return isinstance(value, Sized) and len(value) > 1
 
 
 def _normalise_name(name: object) -> str:

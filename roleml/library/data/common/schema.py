@@ -63,6 +63,8 @@ class Schema:
     target_pixels: int = 0
     #: True if each sample is a `Conversation`: a list of messages, or a prompt with its answer
     conversations: bool = False
+    #: the axis of a batch whose entries have the `mean` and `std`
+    channel_axis: int = 1
 
     @property
     def outputs(self) -> int:
@@ -102,6 +104,8 @@ class Schema:
         for name in ("target_pixels", "conversations"):  # earlier releases refuse these keys
             if not content[name]:
                 del content[name]
+        if self.channel_axis == 1:
+            del content["channel_axis"]
         return content
 
     @staticmethod
@@ -125,6 +129,7 @@ class Schema:
         sizes = [[each.samples] for each in schemas]
         _require_agreement("the task", "task", {each.task for each in schemas})
         _require_agreement("the target", "target", {key_of(some(each.target)) for each in schemas})
+        _require_agreement("the channels", "channel_axis", {str(each.channel_axis) for each in schemas})
         columns: dict[str, list[Input]] = {}
         for column in (column for each in schemas for column in each.inputs):
             columns.setdefault(key_of(column.name), []).append(column)
@@ -150,6 +155,7 @@ class Schema:
             std,
             first.target_pixels,
             any(each.conversations for each in schemas),  # an earlier release does not recognise them
+            first.channel_axis,
         )
 
 

@@ -15,6 +15,7 @@ import numpy as np
 
 from roleml.library.caveats import Caveat
 from roleml.library.data.common.batch_transform import BatchTransform
+from roleml.library.data.common.channels import by_channel
 from roleml.library.data.common.field_layout import FieldLayout
 from roleml.library.data.common.options import PARTS, DataOptions, ReadOptions
 from roleml.library.data.common.pickling import SHARED_FROM_BYTES
@@ -255,8 +256,9 @@ class Source:
             jobs = [Job(block, f"block {number}") for number, block in enumerate(blocks(train, 64))]
             inputs = workers.map(self.take, jobs)
         samples = map(transform, filter(len, inputs))
-        _, mean, std = moments(np.moveaxis(x, 1, -1).reshape(-1, x.shape[1]) for x in samples)
-        return replace(schema, mean=mean, std=std)
+        axis = 1 if options.channel_axis is None else int(options.channel_axis)
+        _, mean, std = moments(by_channel(x, axis) for x in samples)
+        return replace(schema, mean=mean, std=std, channel_axis=axis)
 
     def sample_shape(self, preprocess_first: Callable[[], Array]) -> tuple[int, ...]:
         """Return the shape of a model's input, or `()` if it varies. The argument gives a batch of one."""

@@ -113,7 +113,9 @@ def read_objects(
         source.warnings.append(f"the items that are None are left out: {datasets.missing:,}")
     if options.by and not pieces[0].client and source.owners[0] is None:
         raise option_error(
-            "by", f"is {options.by!r}, but the data have no columns; pass a list of the clients' data"
+            "by",
+            f"is {options.by!r}, but the data have no columns; pass an array with each sample's client, or "
+            "a list of the clients' data",
         )
     return source
 

@@ -9,6 +9,7 @@ import numpy as np
 
 from roleml.library.data.common.options import PARTS, DataOptions
 from roleml.library.data.common.reader_tools import LEFT_OUT, Array
+from roleml.library.data.common.sample_values import SampleValues
 from roleml.library.data.common.source import Source
 from roleml.library.data.splits.partition import SPLIT_ALONE
 from roleml.shared.errors import option_error
@@ -43,9 +44,10 @@ def drop_samples_without_group_or_time(source: Source, options: DataOptions) -> 
         if name is None:
             continue
         if keys is None:
+            array = "an array with each sample's group, or " if option == "group" else ""
             raise option_error(
                 option,
-                f"is {name!r}, but the {source.noun} have no columns; pass a table, which may "
+                f"is {name!r}, but the {source.noun} have no columns; pass {array}a table, which may "
                 "name image files, or pass your own parts as 'test' and 'validation'",
             )
         is_empty = keys == NO_GROUP if option == "group" else np.isnan(keys)
@@ -57,7 +59,8 @@ def drop_samples_without_group_or_time(source: Source, options: DataOptions) -> 
             )
         if lacking.any():
             source.parts[lacking] = LEFT_OUT
-            source.warnings.append(f"{lacking.sum():,} {source.noun} are left out, as they have no {name!r}")
+            what = option if isinstance(name, SampleValues) else repr(name)
+            source.warnings.append(f"{lacking.sum():,} {source.noun} are left out, as they have no {what}")
 
 
 def hold_out(

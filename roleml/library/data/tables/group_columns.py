@@ -21,6 +21,7 @@ _ENTITY = re.compile(
     r"client|account|household|student|speaker|author|driver|animal|device|machine|session|case|firm|company)"
     r"( ?(id|no|nr|num|number|code|key|name))?"
 )
+_EQUIPMENT = re.compile(r"(unit|engine|turbine|vehicle|asset)( ?(id|no|nr|num|number|code|key|name))?")
 #: the distinct values that an identifier needs if its name suggests one, such as `patient_id`
 MIN_DISTINCT_IF_NAMED = 10
 #: the distinct values that an identifier with any other name needs
@@ -35,8 +36,17 @@ _INTEGER_ID = re.compile(r"^0*(\d+)(?:[.,]0)?$")
 
 def is_identifier_name(name: str) -> bool:
     """Tell whether the name of a column is that of an identifier, such as `patient` or `StoreID`."""
-    words = re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))
-    return bool(_ENTITY.fullmatch(" ".join(words).lower()))
+    return bool(_ENTITY.fullmatch(_as_words(name)))
+
+
+def is_group_name(name: str) -> bool:
+    """Tell whether a column is named like an identifier, or like equipment, which no site withholds."""
+    return is_identifier_name(name) or bool(_EQUIPMENT.fullmatch(_as_words(name)))
+
+
+def _as_words(name: str) -> str:
+    """Return the words of a name in lower case: `StoreID` gives `store id`."""
+    return " ".join(re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name))).lower()
 
 
 def chance_to_differ(values: Array) -> float:
@@ -67,7 +77,7 @@ def repeating_identifiers(grid: Grid, names: Collection[str]) -> list[str]:
     """Return the columns in `names` that are named like `patient_id`, and repeat a value in the
     first rows.
     """
-    places = {name: at for at, name in enumerate(grid.names) if name in names and is_identifier_name(name)}
+    places = {name: at for at, name in enumerate(grid.names) if name in names and is_group_name(name)}
     if not places:
         return []
     for lines, columns in islice(grid.chunks(), 1):
