@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from roleml import federated
@@ -95,6 +96,8 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("reader", {"reader": "pandas.read_csv"}),
     ("loader_workers", {"loader_workers": 0}),
     ("scale_pixels", {"scale_pixels": True}),
+    ("channel_axis", {"data": "w.npz", "normalize": True, "channel_axis": -1}),
+    ("groups in npz files", {"data": "w.npz", "group": "unit"}),
     ("weights", {"start_from": "first"}),
     ("validate_every", {"validate_every": 2}),
     ("test_only", {"start_from": "first", "test_only": True}),
@@ -131,13 +134,14 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = set()
+UNRELEASED: set[str] = {"channel_axis", "groups in npz files"}
 
 
 @pytest.fixture(autouse=True)
 def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("t.csv").write_text("a,label\n" + "".join(f"{n % 7},{'xy'[n % 2]}\n" for n in range(60)))
+    np.savez("w.npz", x=np.arange(360.0).reshape(60, 2, 3), y=np.arange(60) % 2, unit=np.arange(60) // 3)
     Path("released_star.py").write_text(OWN_ARCHITECTURE)
     Path("released_readers.py").write_text(READERS)
 
