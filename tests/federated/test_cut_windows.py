@@ -100,7 +100,7 @@ def test_a_model_that_fails_on_a_column_of_matrices_is_told_that_it_is_flattened
 
 
 def test_the_channel_axis_lets_a_model_learn_from_a_sensor_with_a_small_scale(caplog: Any) -> None:
-    options = {"normalize": True, "clients": 2, "rounds": 4}
+    options = {"normalize": True, "clients": 2, "rounds": 8, "batch_size": 8}
     assert train("mlp", (SENSORS, Y), channel_axis=-1, **options).result["test_accuracy"] > 0.9
     assert "takes axis 1" not in caplog.text
     assert train("mlp", (SENSORS, Y), **options).result["test_accuracy"] < 0.75

@@ -17,6 +17,7 @@ from roleml.experiments.short_form.looking.label_options import loss_needs_signe
 from roleml.experiments.short_form.looking.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.experiments.short_form.looking.task_choice import with_task_of_model
+from roleml.library.data.common.sample_values import SampleValues
 from roleml.library.data.data import Data
 from roleml.library.data.in_python.keras_data import is_keras_dataset
 from roleml.library.data.tables.table_source import TableSource
@@ -180,9 +181,11 @@ def _may_need_raw_batches(plan: Plan, data: Data) -> bool:
 def _is_tokenized_table(data: Data) -> bool:
     """Return True if the data are a table with a tokenizer's columns `input_ids` and `attention_mask`.
 
-    It is False if the user has set `columns` or `by`.
+    It is False if the user has named columns in `columns` or `by`.
     """
-    is_table = isinstance(data.source, TableSource) and not (data.options.columns or data.options.by)
+    options = data.options
+    names_columns = options.columns or (options.by and not isinstance(options.by, SampleValues))
+    is_table = isinstance(data.source, TableSource) and not names_columns
     return is_table and {"input_ids", "attention_mask"} <= data.kinds.keys()
 
 

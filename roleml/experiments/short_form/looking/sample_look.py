@@ -41,7 +41,9 @@ def format_of_stored_model(plan: Plan) -> SampleFormat | None:
     options = stored.data_options(plan.given)
     earlier_options = (stored.description.get("short_form") or {}).get("federated") or {}
     known = {**stored.schema, **options, **earlier_options}
-    for name in "target task classes columns ignore raw size grey scale_pixels normalize".split():
+    for (
+        name
+    ) in "target task classes columns ignore raw size grey scale_pixels normalize channel_axis".split():
         if name in plan.given and known.get(name) not in (plan.given[name], [plan.given[name]]):
             return None
     module_arguments = None
