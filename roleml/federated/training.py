@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from roleml.core.builders.value_types import Field, Record, without_empty
 from roleml.experiments.lifecycle import begin_run
 from roleml.experiments.notebook import in_notebook
+from roleml.experiments.short_form.choices.option_errors import blaming_options
 from roleml.experiments.short_form.choices.options import STUDY, TRAINING
 from roleml.experiments.validation import validate
 from roleml.federated.keyword_arguments import FilePath, StatisticsKeywords, TrainKeywords
@@ -295,7 +296,7 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
         if name in _DATA_OPTIONS and not _is_path_or_fraction(value):
             section[name] = as_named(value)
         elif name in PER_SAMPLE and has_sample_values(value):
-            section[name] = _named_sample_values(name, value)
+            section[name] = _named_sample_values(form, name, value)
         elif name == "device" and is_instance_by_name(value, "torch", "device"):
             section[name] = str(value)
         else:
@@ -306,9 +307,10 @@ def experiment_of(form: Record = TRAINING, /, **options: Any) -> Experiment:
     return Experiment(Path(f"{run_name}.yaml").absolute(), {form.name: section})
 
 
-def _named_sample_values(option: str, array: Any) -> Named:
+def _named_sample_values(form: Record, option: str, array: Any) -> Named:
     """Return the array of `by` or `group` under a name with its checksum, which is all that a run stores."""
-    values = SampleValues.of(option, array)
+    with blaming_options({form.name: {option: array}}, Path(), None):
+        values = SampleValues.of(option, array)
     return Named(str(values), values)
 
 

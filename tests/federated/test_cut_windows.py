@@ -28,6 +28,14 @@ WEARER = np.array(["ann", "bob", "cem", "dee"])[np.arange(120) % 4]
 #: (samples, steps, sensors), in which only the sensor with the smallest scale shows the label
 SENSORS = (RANDOM.normal(size=(120, 10, 3)) * [0.001, 10, 1] + [0.03, 230, 80]).astype(np.float32)
 SENSORS[:, :, 0] += 0.002 * Y[:, None]
+SCRIPT = """
+import numpy as np
+from roleml import federated
+
+for this in federated.rounds({"w": np.zeros(2)}):
+    np.save(f"seen-{federated.client().number}", this.arrays()[0])
+    this.answer(samples=1)
+"""
 
 
 def train(model: Any, data: Any, **options: Any) -> Any:
@@ -79,6 +87,18 @@ def test_a_run_stores_a_checksum_in_place_of_the_groups_and_resumes_only_with_th
 def test_worker_processes_get_the_array() -> None:
     np.savez("w.npz", x=X, y=Y)
     assert weights(train("mlp", "w.npz", by=WEARER, workers=2)) == weights(train("mlp", "w.npz", by=WEARER))
+
+
+def test_a_script_gets_the_samples_of_its_client() -> None:
+    np.savez("w.npz", x=X, y=Y)
+    Path("loop.py").write_text(SCRIPT)
+    train(None, "w.npz", script="loop.py", by=np.arange(120) >= 40, test=0, validation=0)
+    np.testing.assert_array_equal(np.load("seen-1.npy"), X[40:])
+
+
+def test_an_array_of_the_wrong_shape_is_an_invalid_option() -> None:
+    with pytest.raises(ConfigError, match="pass one value for each sample"):
+        train("mlp", (X, Y), by=X)
 
 
 def test_trees_and_statistics_take_an_array() -> None:

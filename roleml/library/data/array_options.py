@@ -38,8 +38,8 @@ def options_with_arrays(pieces: Sequence[Piece], options: DataOptions, *, is_fol
         if is_array and has_hidden_order:
             raise option_error(
                 option,
-                "is an array, but the samples of a folder or a stream have no known order; pass arrays, "
-                "a table or a dataset with a length",
+                "is an array, but the samples of a folder, a stream or a loader's subset have no known "
+                "order; pass arrays, a table or a dataset with a length",
             )
         if floors().active and (is_array or (option == "by" and not pieces[0].client)):
             raise option_error(option, "would choose among a site's samples, and a site divides its own data")
@@ -48,7 +48,11 @@ def options_with_arrays(pieces: Sequence[Piece], options: DataOptions, *, is_fol
 
 
 def _hides_order(content: object) -> bool:
-    return content.is_dir() if isinstance(content, Path) else is_stream(content)
+    """Return True for a folder, a stream, and a loader whose sampler selects items in its own order."""
+    if isinstance(content, Path):
+        return content.is_dir()
+    sampler = getattr(getattr(content, "batch_sampler", None), "sampler", None)
+    return is_stream(content) or hasattr(sampler, "indices")
 
 
 def apply_arrays(source: Source, pieces: Sequence[Piece], options: DataOptions, names: Sequence[str]) -> None:

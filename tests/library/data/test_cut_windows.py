@@ -11,7 +11,7 @@ import pandas as pd
 import pytest
 import torch
 from numpy.lib.stride_tricks import sliding_window_view
-from torch.utils.data import IterableDataset, TensorDataset
+from torch.utils.data import DataLoader, IterableDataset, SubsetRandomSampler, TensorDataset
 
 from roleml.library import floors
 from roleml.library.data.common.options import PARTS
@@ -195,6 +195,9 @@ def test_a_list_of_files_keeps_its_clients_and_takes_groups() -> None:
     assert not set(SUBJECT[data.indices("train")]) & set(SUBJECT[data.indices("test")])
 
 
+SHUFFLING = SubsetRandomSampler(range(239, -1, -1))
+
+
 class Stream(IterableDataset):
     def __iter__(self) -> Any:
         return zip(X, Y, strict=True)
@@ -213,6 +216,7 @@ class Stream(IterableDataset):
         ("w.npz", {"group": "y"}, "is 'y', but"),
         ("w.npz", {"group": "rate"}, r"is 'rate', which has the shape \(\)"),
         (".", {"by": SUBJECT}, "no known order"),
+        (DataLoader(list(zip(X, Y, strict=True)), sampler=SHUFFLING), {"by": SUBJECT}, "no known order"),
         ([Stream()], {"group": SUBJECT}, "no known order"),
     ],
 )

@@ -404,8 +404,9 @@ class DataOptions(BatchOptions, ReadOptions):
                 from roleml.library.data.common.sample_values import SampleValues  # needs NumPy
 
                 object.__setattr__(self, name, SampleValues.of(name, getattr(self, name)))
-        if self.channel_axis is not None and not isinstance(self.channel_axis, Integral):
-            raise option_error("channel_axis", f"is {self.channel_axis!r}; write a number, such as -1")
+        axis: object = self.channel_axis  # a configuration may have any type here
+        if not isinstance(axis, Integral | None):
+            raise option_error("channel_axis", f"is {axis!r}; write a number, such as -1")
         for declared in declared_options(DataOptions):
             value = getattr(self, declared.name)
             if value is not None:

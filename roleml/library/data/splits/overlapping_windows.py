@@ -58,4 +58,4 @@ def _are_shifted(earlier: Array, later: Array) -> bool:
 
 def _evenly_spaced(size: int, most: int) -> Array:
     """Return up to `most` different indices that span a sequence of this size."""
-    return np.linspace(0, size - 1, min(size, most)).round().astype(int)
+    return np.asarray(np.linspace(0, size - 1, min(size, most)).round(), int)
