@@ -38,6 +38,7 @@ CORE_LAYER_OF_MODULE = {
     "context": "context",
     "status": "context",
     "executions": "context",
+    "advisories": "context",
     "logs": "context",
     "role": "role",
     "actor": "actor",

@@ -109,6 +109,7 @@ class InvocationCancelledError(MessagingError):
     """The sender has cancelled the request. An answer is ignored."""
 
     code = "RML-M015"
+    is_cancellation = True
 
 
 class MsgConnectionError(MessagingError):

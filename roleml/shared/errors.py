@@ -68,6 +68,8 @@ class RoleMLError(Exception):
     """
 
     code: ClassVar[str] = ""
+    #: True if the error ends work that was cancelled, so that code which tolerates failures must pass it on
+    is_cancellation: ClassVar[bool] = False
     __notes__: list[str]
 
     def __new__(cls, *args: Any, **kwargs: Any) -> RoleMLError:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.core.role.base import Role
 from roleml.core.role.channels import MARK
@@ -29,6 +30,7 @@ class Unsaved:
     def __init__(self) -> None:
         self._before: dict[str, dict[str, Any]] = {}
 
+    @OptionalSearch("the unsaved attributes of roles")
     def watch(self, name: str, role: object) -> None:
         """Remember the attributes of a role that is about to start."""
         if not isinstance(role, Stateful):
@@ -37,6 +39,7 @@ class Unsaved:
                 for attribute, value in vars(role).items()
             }
 
+    @OptionalSearch("the unsaved attributes of roles")
     def warn(self, roles: Mapping[str, object]) -> None:
         """Log the changes that the current checkpoint does not include."""
         for name, before in list(self._before.items()):
@@ -52,6 +55,7 @@ class Unsaved:
                 )  # fmt: skip
 
 
+@OptionalSearch("the unsaved handlers of a role")
 def warn_of_unsaved_handlers(name: str, role: object, handlers: Collection[str]) -> None:
     """Warn that no checkpoint follows these handlers of a `Stateful` role.
 

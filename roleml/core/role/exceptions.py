@@ -61,6 +61,7 @@ class TaskCancelledError(RoleInteractionError):
     """The caller of a task has cancelled it. Raised in its handler, and in every thread that waits for it."""
 
     code = "RML-R016"
+    is_cancellation = True
 
 
 class NoSuchEventError(RoleInteractionError):

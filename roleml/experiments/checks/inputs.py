@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from roleml.core.advisories import advisory
+from roleml.experiments.short_form.looking.models import framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
 from roleml.library.data.common.options import DataOptions, listed
 from roleml.library.data.common.strings import key_of, some
 from roleml.library.data.data import Data
+from roleml.library.data.in_python.item_sources import ItemSource
 from roleml.library.data.tables.renaming import UNKNOWN_COLUMNS
 from roleml.library.data.tables.table_source import TableSource, table_behind
 from roleml.shared.errors import option_error
@@ -35,6 +38,7 @@ def input_warnings(plan: Plan, data: Data | None) -> list[str]:
         warnings += _idle_client_warnings(data)
         if "batch_size" not in plan.given:
             warnings += data.loader_notes
+    warnings += _stacking_warnings(plan, data)
     hidden_labels = hidden_labels_warning(plan, data)
     return [*warnings, hidden_labels] if hidden_labels else warnings
 
@@ -52,6 +56,22 @@ def hidden_labels_warning(plan: Plan, data: Data) -> str | None:
     )
 
 
+@advisory("the form of the batches")
+def _stacking_warnings(plan: Plan, data: Data) -> Iterator[str]:
+    """Yield a warning if the user's code gets one tensor where a loader would give it a list of tensors."""
+    source = data.source
+    if not isinstance(source, ItemSource) or data.options.raw is False or plan.options.test_only:
+        return
+    fields = source.datasets.stacked_fields
+    if fields and plan.options.model is not None and framework_for(trial_of(plan)).takes_raw_batches:
+        yield (
+            f"the field {fields[0]!r} of each item has several entries, which RoleML stacks into one tensor, "
+            "so [0] of a batch is the first sample, and not the first entry of all samples; for the batches "
+            "of a DataLoader, write 'raw: true', or 'raw: false' to keep this form"
+        )
+
+
+@advisory("the time column")
 def _time_warnings(plan: Plan, data: Data | None) -> Iterator[str]:
     """Yield a warning if the column of `time_column` is an input, and `columns` has not asked for that."""
     options = plan.options if data is None else data.options
@@ -83,6 +103,7 @@ def _require_unscaled_pixels(data: Data) -> None:
     )
 
 
+@advisory("the options of the data")
 def _unused_option_warnings(data: Data) -> Iterator[str]:
     """Yield a warning for each option that names columns, and that data other than a table do not use."""
     source = data.source
@@ -99,6 +120,7 @@ def _unused_option_warnings(data: Data) -> Iterator[str]:
         yield f"{option!r} names {some(map(repr, names))}, but has no effect on these {source.noun}; {remedy}"
 
 
+@advisory("the named columns")
 def _unused_column_warnings(table: TableSource, options: DataOptions) -> Iterator[str]:
     """Yield a warning for each named column of a table that another option, or a schema, has overruled."""
     yield from (note for note in table.notes if note.startswith(UNKNOWN_COLUMNS))
@@ -116,6 +138,7 @@ def _unused_column_warnings(table: TableSource, options: DataOptions) -> Iterato
             )
 
 
+@advisory("the clients' sizes")
 def _idle_client_warnings(data: Data) -> Iterator[str]:
     """Yield a warning if RoleML has held out all training samples of some clients."""
     parts = data.parts

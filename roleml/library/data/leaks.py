@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.options import DataOptions, listed
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.source import Source
@@ -47,6 +48,7 @@ _CORRELATION = 0.999
 _BIRTH = re.compile(r"birth|born|\bdob\b")
 
 
+@advisory("the data for leaks")
 def find_leaks(source: Source, targets: Targets, parts: Parts, options: DataOptions) -> list[str]:
     """Search for data leakage, and return a note with a remedy for each finding.
 

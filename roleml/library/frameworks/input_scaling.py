@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import blocks
 from roleml.library.data.common.schema import Input, moments
 from roleml.library.data.data import Data
@@ -33,6 +34,7 @@ def standardised_columns(trial: Trial) -> list[Input]:
     return [column for column in trial.schema.inputs if column.kind in ("number", "date")]
 
 
+@advisory("the scaling of the inputs")
 def double_scaling_warnings(trial: Trial, untrained: Iterator[Any]) -> Iterator[str]:
     """Yield a warning if a model's `untrained` tensors hold the scales of standardised columns."""
     columns = standardised_columns(trial)

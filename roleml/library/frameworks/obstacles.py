@@ -7,17 +7,21 @@ them then, with a warning.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
+from roleml.core.advisories import advisory
 from roleml.library.frameworks.trial import Trial
 from roleml.library.models.recognition import is_keras_model, lightning_package_of, overrides_hook
 from roleml.shared.collections.nested import value_at
+from roleml.shared.errors import option_error
 from roleml.shared.importing import as_definition
 
 #: the algorithms with hooks that need nothing of an optimiser but its steps
 _WITH_ANY_OPTIMIZER = ("fedprox", "scaffold", "ditto")
 
 
+@advisory("the model's own training steps")
 def plain_training_warnings(trial: Trial, module: Any) -> Iterator[str]:
     """Yield warnings if a module of Lightning or Keras will not train or predict as it says itself."""
     if lightning_package_of(module) and overrides_hook(module, "predict_step"):
@@ -35,6 +39,23 @@ def plain_training_warnings(trial: Trial, module: Any) -> Iterator[str]:
                 f"because of {obstacle}, the LightningModule trains as a plain torch module, without its "
                 "training_step and configure_optimizers; the options 'loss', 'optimizer' and 'lr' apply"
             )
+
+
+@contextmanager
+def explaining_keras_copy(trial: Trial) -> Iterator[None]:
+    """If a Keras model cannot be copied as a torch module, blame the setting that needs such a module."""
+    try:
+        yield
+    except ValueError as error:
+        if not is_keras_model(trial.specimen.example):
+            raise
+        reason = obstacle_to_keras(trial) or "the raw batches"
+        raise option_error(
+            "model",
+            f"is a Keras model, but the run needs a torch module because of {reason}, and this model cannot "
+            "be copied as one; change that setting, or pass a function that builds the model, which then "
+            "trains without dropout and without what 'compile' has set",
+        ) from error
 
 
 def has_training_step(trial: Trial, model: Any) -> bool:

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 
 logger = logging.getLogger("roleml.models")
@@ -36,6 +37,7 @@ def options_for_group(options: Mapping[str, Any], group_lr: Any) -> Mapping[str,
     return {**options, "lr": options["lr"] * (group_lr / options[BASE_LR])}
 
 
+@OptionalSearch("the learning rate")
 def warn_of_high_rate(lr: float, optimizer: Any, own_rate: float) -> None:
     """Warn if `lr` replaces a much lower rate of a model's own optimiser, and so may be meant for SGD."""
     name = type(optimizer).__name__

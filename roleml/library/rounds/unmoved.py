@@ -6,6 +6,7 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.models.arrays import as_array, is_float, named
 from roleml.library.models.entries import digest_of
 from roleml.library.models.parameters import params_to_read
@@ -28,16 +29,23 @@ class UnmovedWeights:
         self._is_lossy = is_lossy
         self._step = step
         self._logger = logger
-        trained = step.entries.trained(_entries_of(model))
-        self._digests = {name: digest_of(value) for name, value in trained.items()}
+        self._digests: dict[str, Any] = {}
         self._moved: set[str] = set()
         #: Weights of zeros, such as LoRA's matrix B, stop other layers' gradients until they have moved.
+        self._zeros: set[str] = set()
+        self._record(model)
+
+    @OptionalSearch("the unchanged weights")
+    def _record(self, model: Any) -> None:
+        trained = self._step.entries.trained(_entries_of(model))
         self._zeros = {
             name
             for name, value in trained.items()
             if is_float(value) and not str(name).endswith("bias") and not as_array(value).any()
         }
+        self._digests = {name: digest_of(value) for name, value in trained.items()}
 
+    @OptionalSearch("the unchanged weights")
     def check(self, model: Any, this: Round) -> None:
         """Warn once of the weights that have not moved, after the first round that should have moved them."""
         if not self._digests or not (this.answers or this.late_answers):

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
@@ -20,6 +21,12 @@ def params_to_save(model_element: Element[Any], logger: logging.Logger) -> dict[
     model = model_element()
     if isinstance(model, Stateful):
         return {}
+    _warn_of_unsaved_parts(model, logger)
+    return {"model": copy.deepcopy(model.get_params())}  # they may be the model's own arrays
+
+
+@OptionalSearch("the unsaved parts of the model")
+def _warn_of_unsaved_parts(model: Any, logger: logging.Logger) -> None:
     parts = getattr(model, "__dict__", {}).items()
     # networks can be called, and their state is in the parameters
     lost = [name for name, part in parts if isinstance(part, Stateful) and not callable(part)]
@@ -29,7 +36,6 @@ def params_to_save(model_element: Element[Any], logger: logging.Logger) -> dict[
             f"only the parameters of {type(model).__qualname__} are saved, and not {', '.join(lost)}; to "
             "continue with all of it after a resume, give it the methods state_dict and load_state_dict",
         )
-    return {"model": copy.deepcopy(model.get_params())}  # they may be the model's own arrays
 
 
 def shuffling_states(dataset: Element[Any], epoch: int) -> list[Any]:

@@ -73,7 +73,7 @@ def merging_of(plan: PlanOptions) -> dict[str, Any]:
     elif name in ROBUST:
         plan.refuse({"merger"}, f"with the algorithm {name}, which is a merger itself")
         merging["merger"] = spec
-    if plan.options.merger not in (None, AVERAGE):
+    if plan.options.merger is not None and _parse_typed_option(plan, "merger")[1] != AVERAGE:
         merging["merger"] = _parse_merger(plan)
     return merging
 
@@ -81,9 +81,11 @@ def merging_of(plan: PlanOptions) -> dict[str, Any]:
 def _parse_merger(plan: PlanOptions) -> Any:
     """Return the normalised training option `merger`. Raises ValueError unless it makes a robust merger."""
     name, spec = _parse_typed_option(plan, "merger")
+    if name == AVERAGE:
+        raise option_error("merger", f"is {AVERAGE}, which has no options; remove them")
     if name not in ROBUST and "." not in name:
         hint = did_you_mean(name, [AVERAGE, *ROBUST], list_all_up_to=5)
-        if name in ("mean", "weighted-average", AVERAGE):
+        if name in ("mean", "weighted-average"):
             hint = f"; write {AVERAGE!r} for the weighted mean"
         raise option_error("merger", f"is {name!r}, which is unknown{hint}")
     cls = as_definition(name)

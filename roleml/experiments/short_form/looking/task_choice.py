@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.experiments.short_form.looking.label_options import task_of_loss
 from roleml.experiments.short_form.looking.models import choose_model, framework_for, trial_of
 from roleml.experiments.short_form.looking.plan import Plan
@@ -55,6 +56,7 @@ def task_notes(plan: Plan) -> Iterator[str]:
     yield f"the labels are whole numbers, read for {task} since {reason}; else set 'task'"
 
 
+@advisory("the task of the loss")
 def task_warnings(plan: Plan) -> Iterator[str]:
     """Yield a warning if a model trains on the guessed task, although its loss is for the other one."""
     if plan.options.model is None or _ambiguous_labels(plan) is None or len(plan.schema.classes) == 2:

@@ -58,6 +58,9 @@ class Datasets:
         ValueError: the options do not fit the items.
     """
 
+    #: the fields whose values have several entries, such as two views, which preprocessing stacks
+    stacked_fields: Sequence[Any] = ()
+
     def __init__(self, pieces: Sequence[Piece], options: ReadOptions, rules: ScanRules) -> None:
         """Wrap the user's datasets or DataLoaders, and find their fields, shapes and labels.
 
@@ -187,6 +190,9 @@ class Datasets:
                 [np.array(label) if is_list_of_numbers(label) else label for label in labels]
                 for labels in self.labels
             ]
+        else:
+            used = (*self.layout.columns, *self.layout.target)
+            self.stacked_fields = [key for key in used if any(scan.fields[key].has_entries for scan in scans)]
         #: the counts of the targets if they are large. The `labels` then have only the values that occur.
         self.counts = self._target_counts()
         if self.counts is not None:

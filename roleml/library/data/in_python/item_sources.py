@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.core.logs import warn_once
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.data.common.decisions import LOADS_AS_RELEASED, RESTARTS_EACH_PASS, STREAM_LENGTHS
@@ -115,6 +116,7 @@ class ItemSource(Source, ABC):
     def layout(self) -> FieldLayout:
         return self.datasets.layout
 
+    @advisory("the loading of the dataset")
     def loading_notes(self, schema: Schema, train: Array, options: DataOptions) -> Iterator[str]:
         datasets = self.datasets
         layout = datasets.layout

@@ -40,6 +40,8 @@ class FieldScan:
     is_array: bool = True
     #: True for images of whole numbers
     has_pixels: bool = False
+    #: True if a value is a tuple, or a list of arrays. A loader would batch each of its entries separately.
+    has_entries: bool = False
     #: each item's value or `ItemCounts`, or None for a nested value; no list if they are not kept
     labels: list[Any] | None = field(default_factory=list)
 
@@ -48,6 +50,7 @@ class FieldScan:
         self.shapes |= later.shapes
         self.is_array &= later.is_array
         self.has_pixels |= later.has_pixels
+        self.has_entries |= later.has_entries
         if self.labels is None or later.labels is None:
             self.labels = None
         else:
@@ -107,6 +110,7 @@ class Scanner:
         shape = tuple(getattr(value, "shape", ()))
         findings.is_array &= is_array
         findings.shapes.add(shape)
+        findings.has_entries |= _has_entries(value)
         if hasattr(value, "getbands") or (len(shape) > 1 and "uint" in str(getattr(value, "dtype", ""))):
             findings.has_pixels = True
         if findings.labels is None:
@@ -150,6 +154,14 @@ class Scanner:
 def is_list_of_numbers(value: Any) -> bool:
     """Return True for a flat list of numbers, such as the tokens of a text."""
     return isinstance(value, list) and all(isinstance(entry, Number) for entry in value)
+
+
+def _has_entries(value: Any) -> bool:
+    """Return True for a tuple, and for a list of arrays or images. A list of numbers is one vector."""
+    if not isinstance(value, list) or not value:
+        return isinstance(value, tuple)
+    is_array = hasattr(value[0], "shape") and not isinstance(value[0], np.generic)
+    return is_array or hasattr(value[0], "getbands")
 
 
 def _is_one_text(value: Any) -> bool:

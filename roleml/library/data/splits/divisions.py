@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.splits.partition import generator_of, split_dirichlet, split_evenly
@@ -151,6 +152,7 @@ def error_of_division(targets: Targets, options: DataOptions) -> tuple[str, str]
     return None
 
 
+@advisory("the division among the clients")
 def warnings_of_division(targets: Targets, options: DataOptions) -> list[str]:
     """Return a warning if `classes_per_client` is set for a regression, or for samples with
     several classes.

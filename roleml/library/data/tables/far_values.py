@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Input
 from roleml.library.data.common.strings import key_of, some
@@ -25,6 +26,7 @@ def column_scales(inputs: Iterable[Input]) -> dict[str, list[float]]:
     return {each.name: [each.mean, each.std] for each in inputs if each.kind == "number" and each.count}
 
 
+@advisory("the ranges of the columns")
 def far_value_warnings(table: Table, scales: ColumnScales) -> list[str]:
     """Return a warning for each column in which most values of a file are far from the training data.
 

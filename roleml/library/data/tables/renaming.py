@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.strings import key_of, name_of, normalise_whitespace, some
 from roleml.library.data.splits.targets import positions
 from roleml.library.data.tables.formats import as_cell
@@ -88,6 +89,7 @@ def _replace_values(cells: Any, replacements: Mapping[Any, Any]) -> list[str]:
     return [new_by_old.get(cell, cell) for cell in cells]
 
 
+@advisory("the spellings in the files")
 def rename_hints(table: Table, names: Sequence[str]) -> Iterator[str]:
     """Yield advice to use the option `rename` where a table's files seem to use different words for one
     thing.

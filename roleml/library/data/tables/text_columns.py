@@ -8,6 +8,7 @@ from itertools import islice
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.strings import key_of
 from roleml.library.data.tables.formats import as_cell
@@ -43,6 +44,7 @@ def conversations_in(table: Table, prompts: Sequence[str], answers: Sequence[str
     return np.array(list(map(conversation_of, prompt_cells, answer_cells)), object)
 
 
+@advisory("the unused columns")
 def unused_text_notes(grids: Sequence[Grid], used: Sequence[str]) -> list[str]:
     """Return a note that names each other column with words in its first rows, if there are such columns."""
     known = set(map(key_of, used))

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
+from roleml.core.advisories import advisory
 from roleml.library.data.common.reader_tools import Piece, blocks
 from roleml.library.data.tables.table import Table
 from roleml.library.models.conversations import looks_like_messages
@@ -28,6 +29,7 @@ _RECIPE = (
 )
 
 
+@advisory("the lists in the columns")
 def list_warnings(table: Table, prompts: Sequence[str], answers: Sequence[str]) -> list[str]:
     """Return a warning for each of these columns that has lists. An answer may spell a list, as in JSON."""
     warnings = []

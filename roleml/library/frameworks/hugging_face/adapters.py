@@ -11,11 +11,13 @@ from peft.tuners.tuners_utils import BaseTunerLayer
 from peft.utils import ModulesToSaveWrapper
 from torch import nn
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 
 logger = logging.getLogger("roleml.models")
 
 
+@OptionalSearch("the layers of the adapters")
 def warn_of_unmatched_layers(model: Any, layers: Iterable[str]) -> None:
     """Warn of names in `layers` that have no adapter in a peft model. peft only objects if none has one."""
     adapted = [f".{name}" for name, layer in model.named_modules() if isinstance(layer, BaseTunerLayer)]

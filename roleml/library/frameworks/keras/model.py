@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.frameworks.absorbed_scale import inverse_scale, note_absorbed_scale
 from roleml.library.frameworks.keras.copies import (
@@ -359,6 +360,7 @@ class KerasModel:
             self._epochs_done += 1
             return _scalar_metrics(history)
 
+    @advisory("the settings of the Keras model")
     def training_warnings(self, *, may_miss_epochs: bool) -> Iterator[str]:
         """Yield a warning for each setting of the model that a run cannot honour."""
         if may_miss_epochs and self._ema_epoch is not None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from roleml.core.advisories import advisory
 from roleml.library.data.data import Data
 from roleml.library.frameworks.keras.model import layers_of
 from roleml.library.frameworks.trial import Trial
 
 
+@advisory("the range of the pixels")
 def keras_pixel_warnings(trial: Trial, data: Data | None, model: Any) -> Iterator[str]:
     """Yield a warning if a Keras model gets pixels from 0 to 1, and may expect them from 0 to 255."""
     if data is None:

@@ -20,6 +20,7 @@ from torch.optim import Optimizer
 from torch.optim.lr_scheduler import LRScheduler
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import advisory
 from roleml.core.logs import warn_once
 from roleml.library.frameworks.absorbed_scale import inverse_scale, note_absorbed_scale
 from roleml.library.frameworks.lightning.evaluation import temporary_optimizers
@@ -226,6 +227,7 @@ class LightningModel(ModuleModel):
             )
         return bool(watch.has_cross_entropy)
 
+    @advisory("the hooks of the LightningModule")
     def training_warnings(self, *, may_miss_epochs: bool) -> Iterator[str]:
         """Yield a warning for each part of the module that a run cannot honour."""
         network = self._network

@@ -15,6 +15,7 @@ import torch
 from torch import nn
 from torch.optim import Optimizer
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.library.declarations import declared, may_use_device_anywhere
 from roleml.library.models.arrays import leaves, named
@@ -341,6 +342,7 @@ class SimpleTorchModel(FreeableModel, ABC):
 add_turns(SimpleTorchModel)
 
 
+@OptionalSearch("the options of the optimiser")
 def warn_of_misspelt(unknown: Iterable[str], known: Iterable[str]) -> None:
     """Log a "did you mean" warning for each `unknown` optimiser option that resembles a `known` one."""
     for name in unknown:

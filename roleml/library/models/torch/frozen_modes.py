@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from torch import nn
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.declarations import names_in
 
 _DROPOUT = (nn.Dropout, nn.Dropout1d, nn.Dropout2d, nn.Dropout3d, nn.AlphaDropout, nn.FeatureAlphaDropout)
@@ -22,6 +23,12 @@ class FrozenInEval(NamedTuple):
 
 def frozen_layers_in_eval(module: nn.Module) -> FrozenInEval:
     """Return the frozen layers that are in evaluation mode now, and would not be in a training."""
+    with OptionalSearch("the modes of frozen layers"):
+        return _find_frozen_layers(module)
+    return FrozenInEval()
+
+
+def _find_frozen_layers(module: nn.Module) -> FrozenInEval:
     layers = dict(module.named_modules())
     modes = {name: layer.training for name, layer in layers.items()}
     names = [
@@ -32,11 +39,13 @@ def frozen_layers_in_eval(module: nn.Module) -> FrozenInEval:
     if not names:
         return FrozenInEval()
     if any(type(layer).train is not nn.Module.train or "train" in vars(layer) for layer in layers.values()):
-        module.train()
-        names = [name for name in names if layers[name].training]
-        module.train(modes[""])  # a layer's own method may do more than to set the flag
-        for name, layer in layers.items():
-            layer.training = modes[name]
+        try:
+            module.train()
+            names = [name for name in names if layers[name].training]
+            module.train(modes[""])  # a layer's own method may do more than to set the flag
+        finally:
+            for name, layer in layers.items():
+                layer.training = modes[name]
     with_dropout = tuple(name for name in names if isinstance(layers[name], _DROPOUT))
     with_statistics = tuple(name for name in names if name not in with_dropout)
     return FrozenInEval(with_statistics, with_dropout, is_whole_module=not modes[""])
@@ -61,7 +70,7 @@ def _is_frozen_without_own_mode(name: str, layers: dict[str, nn.Module]) -> bool
     """
     path = name.split(".")
     blocks = [layers[".".join(path[:depth])] for depth in range(len(path), -1, -1)]
-    if any(calls_eval(block.forward) for block in blocks):
+    if any(calls_eval(getattr(block, "forward", None)) for block in blocks):  # a scripted list has none
         return False
     owner = next((block for block in blocks if next(block.parameters(), None) is not None), None)
     return owner is not None and not any(weight.requires_grad for weight in owner.parameters())
