@@ -158,13 +158,15 @@ class TrainKeywords(TypedDict, total=False):
     classes: Sequence[Any] | Array | None
     """the names of all classes, in the order of their numbers."""
     by: Any
-    """the column that assigns each row to a client, or 'folder' or 'file'."""
+    """the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or
+    'file'."""
     test: Any
     """the test set: a fraction of the samples, or a path (default: 0.2)."""
     validation: Any
     """the validation set, which selects the model: a fraction of the samples, or a path (default: 0.1)."""
-    group: str | None
-    """a column such as the patient; rows with the same value stay in one split."""
+    group: str | Sequence[Any] | Array | None
+    """a column such as the patient, an array, or a key of an .npz file; samples with the same value stay in
+    one split."""
     time_column: str | None
     """a column of dates or numbers; the latest rows form the test set."""
     schema: Mapping[str, Any] | None
@@ -238,6 +240,9 @@ class TrainKeywords(TypedDict, total=False):
     """your own way to divide the samples: a subclass of Division."""
     normalize: bool | None
     """scale inputs to mean 0 and deviation 1; default for tables."""
+    channel_axis: Integer | None
+    """the axis whose entries 'normalize' scales separately; by default 1, and -1 for arrays such as
+    (samples, steps, sensors)."""
 
 
 class StatisticsKeywords(TypedDict, total=False):
@@ -273,7 +278,8 @@ class StatisticsKeywords(TypedDict, total=False):
     classes: Sequence[Any] | Array | None
     """the names of all classes, in the order of their numbers."""
     by: Any
-    """the column that assigns each row to a client, or 'folder' or 'file'."""
+    """the column, array or key of an .npz file that assigns each sample to a client, or 'folder' or
+    'file'."""
     columns: Sequence[Any] | Array | None
     """the columns to describe; by default all but texts and identifiers."""
     ignore: Sequence[str] | Array | None

@@ -151,7 +151,9 @@ class HubCall:
             files = as_table([*data_set_lines(stored.result.sites), ("page", relative_path(statistics.page))])
             self._print(f"\n{statistics}\n\n{files}")
             return statistics
-        summary = as_table([*summary_lines(stored), *_next_step_lines(run)])
+        summary = as_table(
+            [*summary_lines(stored), *_next_step_lines(run, stored.digest.personal_round is not None)]
+        )
         self._print(summary)
         if self.quiet:
             for caveat in stored.caveats:
@@ -208,7 +210,7 @@ def _load_model(run: Run, options: Mapping[str, Any]) -> Predictor:
     return load(run.folder, **code)
 
 
-def _next_step_lines(run: Run) -> Iterator[Line]:
+def _next_step_lines(run: Run, has_personal_models: bool) -> Iterator[Line]:
     """Yield the summary lines with a downloaded run's report and model, and how to train it further."""
     folder = relative_path(run.folder)
     yield "report", os.path.join(folder, PAGE)
@@ -217,7 +219,7 @@ def _next_step_lines(run: Run) -> Iterator[Line]:
     if (run.folder / PREDICTOR).exists():
         description = description_in(run.folder)
         model = ", model" if needs_model(description) else ""
-        if description.get(SITES_STORE_MODELS):
+        if has_personal_models or description.get(SITES_STORE_MODELS):
             yield "by site", WHERE_SITES_KEEP_MODELS
         elif SITES_STORE_MODELS in description:
             yield "warning", "the sites have stored no personal models, since the hub needs RoleML 1.0.0"

@@ -310,7 +310,7 @@ class Overview:
                 text += f"; {name} {format_setting(getattr(options, name))}"
         if solves == UNTIL_CONVERGED:
             text += "; the run ends when the weights have converged"
-        elif solves or (self.partial and self._method.test_at_clients):
+        elif solves:
             text += "; the last model is the result"
         elif self._method.metric:
             text += f"; {self._method.metric} chooses the model"
@@ -501,6 +501,7 @@ class Overview:
         model_path = str(self._model.file).replace("$run/", f"$run{os.sep}").replace("$run", folder)
         yield "model", model_path
         clients = list(stored_clients(outcome.run.folder, self.experiment.notes.clients))
+        is_personal = self._validated.has_personal_models or outcome.stored.digest.personal_round is not None
         if clients:
             yield "by client", f"{clients_file(Path(folder))}, for {some(clients, 3)}"
         elif self._validated.has_personal_models and self._has_noise():
@@ -508,7 +509,7 @@ class Overview:
         if self.partial:
             yield "note", _CANNOT_PREDICT
         if clients or not self.partial:
-            client = clients[0] if clients and self._validated.has_personal_models else None
+            client = clients[0] if clients and is_personal else None
             hint = self._prediction_hint(outcome.run.folder, folder, command is None, client)
             if hint is not None:
                 yield "predict", hint
@@ -521,7 +522,7 @@ class Overview:
                 to_continue["output"] = f"{folder}-more"
         if not options.epsilon:  # more rounds would exceed the budget
             yield "continue", _command_with_options(command, to_continue)
-            if clients and not self._resumable and self._validated.has_personal_models:
+            if clients and not self._resumable and is_personal:
                 yield "note", "with 'start_from', personal models would begin anew; a 'checkpoint' keeps them"
         if (outcome.real_seconds or outcome.seconds) >= SLOW_S:
             stack = self._suggested_stack

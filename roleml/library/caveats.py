@@ -51,6 +51,7 @@ class CaveatKind(str, Enum):
     CLIENTS_WITHOUT_SAMPLES = "clients-without-samples"
     LAYERS_OF_TWO_ROUNDS = "layers-of-two-rounds"
     PERSONAL_MODELS_OF_OTHER_ROUND = "personal-models-of-other-round"
+    BEST_LAYERS_MISSING = "best-layers-missing"
 
 
 class SiteAbsence(str, Enum):
@@ -195,6 +196,11 @@ _TEXTS = {
         "the clients' models join the shared weights of the chosen round with the personal layers of the "
         "last one, and may be far worse than either round; repeat the run with RoleML 1.1.0 or later, which "
         "a hub needs too"
+    ),
+    CaveatKind.BEST_LAYERS_MISSING: (
+        "the result is the last round, although round {reason} was better, since {sites} could not test "
+        "with the personal layers of that round. A client keeps them only if it is online in that round, and "
+        "has RoleML 1.2.0 or later"
     ),
     CaveatKind.PERSONAL_MODELS_OF_OTHER_ROUND: (
         "the clients' personal models are those of round {reason}, so these scores do not describe them; "

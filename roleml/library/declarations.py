@@ -18,6 +18,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "changes_training": (("train",), True),
     "acts_at_server": (("state", "travelling", "check", "next_model"), True),
     "checks_answers": (("check",), True),
+    "has_personal_model": (("train",), None),
     "stacks_as": (("train",), None),
     "names_its_tensors": (("train",), False),
     "keeps_only_copies": ((), False),
@@ -35,6 +36,7 @@ _IMPLIED: dict[str, tuple[tuple[str, ...], Any]] = {
     "counts_its_dataset": (("get_data_size",), False),
     "only_sets_params": (("apply_update",), False),
     "evaluates_as_usual": (("evaluate",), False),
+    "tests_kept_layers": (("evaluate", "store_personal_model"), False),
     "reads_gradients": ((), True),
     "trains_in_groups": ((), False),
     # the roles beside them

@@ -32,10 +32,8 @@ def score_lines(
         clients = counted(len(result.by_client), "client")
         yield "tested on", f"{_format_samples(result.scores.headline)} of {clients}; 95% intervals"
     if result.personal_round is not None:
-        yield (
-            "personal",
-            f"the clients' models and their test scores are of the last round, {result.personal_round}",
-        )
+        which = "the last round," if result.personal_round == result.last_step else "round"
+        yield "personal", f"the clients' models and their test scores are of {which} {result.personal_round}"
     yield from _own_model_lines(result.scores)
     yield from baseline
     yield from _each_client_lines(result.by_client)

@@ -13,9 +13,13 @@ from torch import nn
 from roleml import federated
 from roleml.experiments.short_form.choices import methods
 from roleml.library.algorithms import ALGORITHMS, Algorithm
-from roleml.library.caveats import CaveatKind
+from roleml.library.caveats import Caveat, CaveatKind
+from roleml.library.federated import FLCoordinator
 from roleml.library.rounds.results.stopping import Goal
+from roleml.library.trainers.base import BaseModelMaintainer
 from roleml.runs.reading.reader import Reader
+from tests.federated.personal_algorithms import Declared, Undeclared
+from tests.kills import BETWEEN_ROUNDS, WITHIN_ROUND, copying_checkpoints
 
 pytestmark = pytest.mark.extra
 
@@ -68,6 +72,16 @@ def assert_equal_clients(run, stopped):
         assert_equal_weights(run.for_client(client), stopped.for_client(client))
 
 
+def kinds_of(run):
+    return [caveat.kind for caveat in run.caveats]
+
+
+def stopped_at(algorithm, rounds, **options):
+    """Return a run in which no validation can choose an earlier round."""
+    clients = [{"train": each["train"], "test": each["test"]} for each in CLIENTS]
+    return train(algorithm, rounds, clients, validation=0, metric=None, **options)
+
+
 def assert_last_round_is_not_the_best(run):
     losses = [each.get("clients.val_loss", each.get("val_loss")) for each in run.metrics]
     assert np.argmin(losses) < len(losses) - 1
@@ -75,28 +89,28 @@ def assert_last_round_is_not_the_best(run):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "algorithm", [*ALGORITHMS, *methods.OPTIMIZERS, *methods.ROBUST, FEDPER, OwnHead], ids=str
+    "algorithm",
+    [*ALGORITHMS, *methods.OPTIMIZERS, *methods.ROBUST, FEDPER, OwnHead, Declared, Undeclared],
+    ids=str,
 )
 def test_the_weights_are_those_of_a_run_that_stops_at_the_named_round(algorithm):
     run = train(algorithm, ROUNDS)
     assert_last_round_is_not_the_best(run)
     chosen = named_round(run, "the model of round")
-    # in this run, no validation can choose an earlier round
-    unchosen = [{"train": each["train"], "test": each["test"]} for each in CLIENTS]
-    options = {"clients": unchosen, "validation": 0, "metric": None}
-    stopped = train(algorithm, chosen, **options)
+    assert chosen < ROUNDS
+    stopped = stopped_at(algorithm, chosen)
     if algorithm in ("fedbn", FEDPER, OwnHead):
         assert_equal_clients(run, stopped)
         assert run.result["clients.val_loss"] == run.metrics[chosen - 1]["clients.val_loss"]
+        assert named_round(run, "their test scores are of round") == chosen
     else:
-        assert chosen < ROUNDS
         assert_equal_weights(run, stopped)
         assert run.result["test_loss"] == stopped.result["loss"]
-    if algorithm == "ditto":
-        stopped = train(algorithm, named_round(run, "of the last round,"), **options)
+    if algorithm in ("ditto", Declared, Undeclared):
+        stopped = stopped_at(algorithm, named_round(run, "of the last round,"))
         assert_equal_clients(run, stopped)
     assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
-    assert CaveatKind.LAYERS_OF_TWO_ROUNDS not in [caveat.kind for caveat in run.caveats]
+    assert {CaveatKind.LAYERS_OF_TWO_ROUNDS, CaveatKind.BEST_LAYERS_MISSING}.isdisjoint(kinds_of(run))
 
 
 @pytest.mark.slow
@@ -105,9 +119,79 @@ def test_a_resumed_fedbn_returns_the_layers_of_one_round(options):
     whole = train("fedbn", 4, **options)
     for rounds in (2, 4, 4):
         run = train("fedbn", rounds, checkpoint="saved", resume=True, **options)
-    assert named_round(run, "the model of round") == whole.metrics[-1]["round"]
+    assert named_round(run, "the model of round") == whole.result["round"] + 1 < whole.metrics[-1]["round"]
     assert_equal_clients(run, whole)
     assert run.result["clients.test_loss"] == whole.result["clients.test_loss"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", [FEDPER, Declared], ids=str)
+def test_a_killed_run_returns_the_models_of_the_named_rounds(algorithm):
+    with copying_checkpoints("saved", after_round=2):
+        train(algorithm, ROUNDS, checkpoint="saved")
+    stopped = stopped_at(algorithm, 1 if algorithm is FEDPER else ROUNDS)
+    for folder in (BETWEEN_ROUNDS, WITHIN_ROUND):
+        run = train(algorithm, ROUNDS, checkpoint=folder, resume=True)
+        assert run.result["round"] == 0
+        assert_equal_clients(run, stopped)
+        assert run.result["clients.test_loss"] == stopped.result["clients.test_loss"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"per_round": 2},
+        {"separate_actors": True, "updates": "secure-sum"},
+        pytest.param({"workers": 2, "per_round": 2}, marks=pytest.mark.long),
+        pytest.param({"downloads": "small"}, marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_clients_keep_the_layers_with_which_they_were_validated(options):
+    run = train("fedbn", ROUNDS, **options)
+    chosen = run.result["round"] + 1
+    assert chosen < ROUNDS
+    stopped = stopped_at("fedbn", chosen, **options)
+    assert_equal_clients(run, stopped)
+    assert run.result["clients.test_loss"] == pytest.approx(stopped.result["clients.test_loss"], rel=1e-5)
+
+
+def test_the_baselines_compare_the_layers_of_the_best_round():
+    run = train(FEDPER, ROUNDS, baselines=True)
+    assert run.result["round"] < ROUNDS - 1
+    assert run.result["baselines"]["mean"]["common"]["loss"] == pytest.approx(run.result["clients.test_loss"])
+
+
+def forget_layers_at_client2(monkeypatch):
+    load = BaseModelMaintainer._receive
+
+    def forget_and_load(role, *arguments):
+        if role.id.actor_name == "client2":
+            role._kept_personal_layers.by_label.clear()
+        return load(role, *arguments)
+
+    monkeypatch.setattr(BaseModelMaintainer, "_receive", forget_and_load)
+    return ("client2",)
+
+
+def evaluate_without_the_base_class(monkeypatch):
+    def evaluate(role, part=None):
+        return role._round_tests.at_clients(role.model(), part, goal=role.goal)
+
+    monkeypatch.setattr(FLCoordinator, "_evaluate", evaluate)
+    return ()
+
+
+@pytest.mark.parametrize("obstacle", [forget_layers_at_client2, evaluate_without_the_base_class])
+def test_without_the_best_layers_the_last_round_is_the_result_with_a_caveat(obstacle, monkeypatch):
+    last = stopped_at(FEDPER, ROUNDS)
+    sites = obstacle(monkeypatch)
+    run = train(FEDPER, ROUNDS)
+    assert run.result["round"] == ROUNDS - 1
+    assert_equal_clients(run, last)
+    assert run.result["clients.test_loss"] == last.result["clients.test_loss"]
+    assert Caveat(CaveatKind.BEST_LAYERS_MISSING, ("1",), sites) in run.caveats
 
 
 def promote_an_earlier_round(monkeypatch):
@@ -120,16 +204,18 @@ def promote_an_earlier_round(monkeypatch):
         record(goal, progress, *arguments, **options)
         rounds.append(progress.best)
         progress.best = rounds[len(rounds) == ROUNDS]
+        progress.runner_up = rounds[1] if len(rounds) == 2 else None
 
     monkeypatch.setattr(Goal, "record", promote_the_second_round)
 
 
-def test_a_round_that_becomes_the_best_later_has_no_stored_layers(monkeypatch):
-    last = train("fedbn", ROUNDS, UNTESTED, test=0, metric_mode="max")
+@pytest.mark.parametrize("clients", [CLIENTS, UNTESTED], ids=["tested", "untested"])
+def test_a_runner_up_that_becomes_the_best_has_its_layers(clients, monkeypatch):
+    second = stopped_at("fedbn", 2)
     promote_an_earlier_round(monkeypatch)
-    run = train("fedbn", ROUNDS, UNTESTED, test=0)
-    assert run.result["round"] == last.result["round"] == ROUNDS - 1
-    assert_equal_clients(run, last)
+    run = train("fedbn", ROUNDS, clients, **({"test": 0} if clients is UNTESTED else {}))
+    assert run.result["round"] == 1
+    assert_equal_clients(run, second)
 
 
 def test_ditto_names_the_round_of_its_personal_models_if_another_becomes_the_best(monkeypatch):
@@ -146,5 +232,6 @@ def test_ditto_names_the_round_of_its_personal_models_if_another_becomes_the_bes
 def test_a_caveat_marks_a_stored_run_that_has_joined_two_rounds():
     run = train("fedbn", ROUNDS)
     record = run.folder / "record.jsonl"
-    record.write_text(re.sub(r'("chosen_step": ?)3', r"\g<1>1", record.read_text()))
+    assert run.result["round"] < ROUNDS - 1
+    record.write_text(re.sub(r'.*"personal_models".*\n', "", record.read_text()))  # as 1.0.0 wrote it
     assert CaveatKind.LAYERS_OF_TWO_ROUNDS in [each.kind for each in Reader(run.folder).read().result.caveats]

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
 from torch import nn
 
-from roleml import federated
+from roleml import federated, runs
 from roleml.cli.main import main
 from roleml.federated.training import experiment_of
 from roleml.hub.at_user.packing import Draft
-from roleml.library.algorithms import FedBN
+from roleml.library.algorithms import ALGORITHMS, Algorithm, Ditto, FedBN, make_algorithm
+from roleml.library.algorithms.names import WITH_PERSONAL_LAYERS, WITH_PERSONAL_MODELS
+from roleml.library.algorithms.registry import has_personal_models, may_set_personal
 from roleml.library.rounds.results import personal_models
+from roleml.shared.usage import CommandError
+from tests.federated.personal_algorithms import Declared, Undeclared
 
 pytestmark = pytest.mark.extra
 
@@ -31,6 +36,10 @@ def _folder(tmp_path, monkeypatch):
 
 def network():
     return nn.Sequential(OrderedDict(body=nn.Linear(6, 8), norm=nn.BatchNorm1d(8), head=nn.Linear(8, 3)))
+
+
+def line():
+    return nn.Linear(1, 3)
 
 
 def keeping(*local):
@@ -61,6 +70,10 @@ def loss_of_own_models(run, part):
         ("ditto", {"architecture": "async"}),
         ("ditto", {"architecture": "gossip"}),
         ("fedavg", {"architecture": "local"}),
+        (Undeclared, {"per_round": 1, "rounds": 1, "validation": 0}),
+        (Undeclared, {"architecture": "hierarchy", "rounds": 1}),
+        (Undeclared, {"architecture": "gossip", "rounds": 1}),
+        (Undeclared, {"separate_actors": True, "updates": "secure-sum", "rounds": 1}),
     ],
 )
 def test_the_stored_models_have_the_reported_test_score(algorithm, options):
@@ -68,13 +81,14 @@ def test_the_stored_models_have_the_reported_test_score(algorithm, options):
     assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
 
 
-@pytest.mark.parametrize("algorithm", [keeping("head"), "ditto"])
+@pytest.mark.parametrize("algorithm", [keeping("head"), "ditto", Declared])
 def test_without_a_test_they_are_those_of_the_chosen_round_also_after_a_resume(algorithm):
     options = {"test": 0, "metric": "loss", "metric_mode": "max", "checkpoint": "saved", "resume": True}
     for rounds in (2, 4, 4):
         run = train(algorithm, rounds=rounds, **options)
         assert run.result["round"] < 3
         assert run.result["clients.val_loss"] == loss_of_own_models(run, "validation")
+        assert "warning" not in str(run)
 
 
 def test_a_named_client_predicts_from_the_folder(capsys):
@@ -130,8 +144,9 @@ def test_only_the_name_of_a_layer_needs_current_sites(tmp_path, name, is_needed)
     assert ("local layers" in study.needs) == is_needed
 
 
-def test_a_run_with_noise_says_that_it_stores_no_personal_models():
-    run = train("ditto", nn.Linear(6, 3), rounds=1, epsilon=8)
+@pytest.mark.parametrize("algorithm", ["ditto", Declared])
+def test_a_run_with_noise_says_that_it_stores_no_personal_models(algorithm):
+    run = train(algorithm, nn.Linear(6, 3), rounds=1, epsilon=8)
     assert "stores no personal models" in " ".join(str(run).split())
     with pytest.raises(ValueError, match="noise rules out"):
         run.for_client("east")
@@ -162,15 +177,9 @@ def test_the_name_of_an_inner_layer_leads_to_its_pattern():
     assert not torch.equal(*(run.for_client(name).model[0].head.bias for name in ("east", "west")))
 
 
-@pytest.mark.parametrize(
-    ("algorithm", "options", "is_last"),
-    [("fedbn", {}, True), ("fedbn", {"test": 0}, False), ("ditto", {}, False)],
-)
-def test_the_lines_before_a_run_say_if_the_last_round_is_the_result(algorithm, options, is_last, capsys):
-    federated.train(network(), CLIENTS, algorithm=algorithm, rounds=1, **options)
-    printed = "".join(capsys.readouterr())
-    assert ("the last model is the result" in printed) == is_last
-    assert ("chooses the model" in printed) != is_last
+def test_the_lines_before_a_run_say_that_the_metric_chooses_among_personal_layers(capsys):
+    train("fedbn", rounds=1)
+    assert "clients.accuracy chooses the model" in " ".join("".join(capsys.readouterr()).split())
 
 
 def test_another_client_is_not_suggested_for_one_without_samples():
@@ -179,3 +188,97 @@ def test_another_client_is_not_suggested_for_one_without_samples():
     run = federated.train(network(), [first, empty, third], algorithm="ditto", rounds=1, quiet=True)
     with pytest.raises(ValueError, match=r"only those of client1, client3$"):
         run.for_client("client2")
+
+
+class Plain(Algorithm):
+    def train(self, local, state):
+        return super().train(local, state)
+
+
+class Weights(Algorithm):
+    def train(self, local, state):
+        local.train()
+        self.personal = local.weights()
+        return local.weights(), None
+
+
+class DeclaredWeights(Weights):
+    has_personal_model = True
+
+
+class LoadedWeights(Weights):
+    def train(self, local, state):
+        if self.personal is not None:
+            local.model.load_state_dict(self.personal)
+        return super().train(local, state)
+
+
+class InheritingDitto(Ditto):
+    pass
+
+
+def test_a_declaration_gives_an_algorithm_the_results_of_ditto():
+    ditto, declared = (train(algorithm, rounds=2) for algorithm in ("ditto", Declared))
+    assert declared.result == ditto.result
+    (row, _) = runs.compare(declared, ditto).rows()
+    assert row["test_own_accuracy"] == ditto.result["clients.test_accuracy"]
+    assert row["test_mean_model_accuracy"] == ditto.result["test_accuracy"]
+
+
+@pytest.mark.parametrize("algorithm", [Undeclared, InheritingDitto])
+def test_without_a_declaration_the_server_chooses_the_round_and_the_personal_models_are_kept(algorithm):
+    plain, run = (train(each, rounds=2, shuffle=False) for each in ("fedavg", algorithm))
+    assert run.result.keys() == plain.result.keys()
+    assert (run.result["round"], run.result["test_loss"]) == (
+        plain.result["round"],
+        plain.result["test_loss"],
+    )
+    assert run.result["clients.test_loss"] == loss_of_own_models(run, "test")
+    assert "the clients' models and their test scores are of the last round, 2" in " ".join(str(run).split())
+    assert "client='east'" in str(run)
+
+
+@pytest.mark.parametrize(("algorithm", "options"), [(Plain, {}), (Undeclared, {"epsilon": 8})])
+def test_nothing_is_collected_without_personal_models_or_with_noise(algorithm, options):
+    run = train(algorithm, nn.Linear(6, 3), rounds=1, **options)
+    assert not list(run.folder.glob("*-models.npz"))
+    assert "their test scores" not in " ".join(str(run).split())
+
+
+@pytest.mark.parametrize("algorithm", [DeclaredWeights, LoadedWeights])
+def test_a_personal_model_in_the_wrong_form_is_rejected_with_the_right_one(algorithm):
+    with pytest.raises(Exception, match=r"write 'self\.personal = local\.model\.state_dict\(\)'"):
+        train(algorithm, rounds=2, validation=0)
+
+
+def test_a_run_that_ended_with_such_a_model_still_ends_and_names_the_right_form():
+    summary = " ".join(str(train(Weights, rounds=1)).split())
+    assert "write 'self.personal = local.model.state_dict()'" in summary
+    assert "KeyError" not in summary
+
+
+def test_a_declared_personal_model_has_the_refusals_of_ditto():
+    x, y = CLIENTS["east"]
+    rows = "".join(
+        f"{value},{label},town{at % 10}\n" for at, (value, label) in enumerate(zip(x[:, 0], y, strict=True))
+    )
+    Path("rows.csv").write_text("a,label,town\n" + rows)
+    options = {"model": f"{__name__}.line", "data": "rows.csv", "target": "label"}
+    with pytest.raises(Exception, match="the clients that are held out have none"):
+        federated.train(**options, by="town", group="town", validation=0, algorithm=Declared)
+    name = f"{Declared.__module__}.Declared"
+    experiment = experiment_of(**options, ignore=["town"], algorithm=name, per_round=2)
+    draft = Draft(experiment.path, experiment.short, from_python=True)
+    assert "has_personal_model" in draft.with_fleet({}).submission().study.needs
+    for fleet in ({"open": True}, {"deliver_as": "wear"}):
+        with pytest.raises(CommandError, match="a personal model"):
+            draft.with_fleet(fleet).submission()
+
+
+def test_the_table_of_names_agrees_with_the_declarations():
+    algorithms = {name: make_algorithm(name) for name in ALGORITHMS}
+    assert {name for name, each in algorithms.items() if each.partial} == set(WITH_PERSONAL_LAYERS)
+    assert {name for name, each in algorithms.items() if has_personal_models(each)} == set(
+        WITH_PERSONAL_MODELS
+    )
+    assert not any(map(may_set_personal, algorithms.values()))

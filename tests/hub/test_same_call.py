@@ -40,7 +40,7 @@ from roleml.runs.reading.reader import Reader
 from roleml.shared.usage import CommandError
 from tests.broker.broker import Broker
 from tests.broker.fixtures import vhost_on
-from tests.federated import tutorial_tasks
+from tests.federated import personal_algorithms, tutorial_tasks
 from tests.federated.chat_models import instructions, write_language_model
 from tests.hub.world import World, world_on
 from tests.programs import ROOT
@@ -391,15 +391,18 @@ def test_sites_learn_the_same_answers_as_a_simulation(world: World, mine: Any) -
     ("algorithm", "further"),
     [
         ({"type": "fedbn", "options": {"local": ["1"]}}, {"updates": "secure-sum"}),
-        # the first round is the best, and the result is the last one
+        # the first round is the best
         (
             {"type": "fedbn", "options": {"local": ["1"]}},
             {"test": 0.2, "validation": 0.2, "metric": "loss", "metric_mode": "max"},
         ),
-        ("ditto", {}),
+        pytest.param("ditto", {}, marks=pytest.mark.long),
+        ("site_algorithms.Declared", {}),
+        ("site_algorithms.Undeclared", {"test": 0.2}),
     ],
 )
 def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: Any, further: Any) -> None:
+    shutil.copy(personal_algorithms.__file__, "site_algorithms.py")
     model = torch.nn.Sequential(torch.nn.Linear(1, 4), torch.nn.Linear(4, 2))
     paths = [world.folder / "visits" / f"{site}.csv" for site in SITES]
     options = {
@@ -410,11 +413,17 @@ def test_a_personal_model_stays_at_its_site(world: World, mine: Any, algorithm: 
         "test": 0,
         **further,
     }
-    simulated = federated.train(model, dict(zip(SITES, paths, strict=True)), shuffle=False, **options)
     real = federated.train(model, "visits", shuffle=False, **options, **at_hub(world))
-    if options["test"]:
+    assert "each site keeps its personal model" in " ".join(str(real).split())
+    if options["validation"]:
         assert real.metrics[0]["clients.val_loss"] > real.metrics[-1]["clients.val_loss"]
-        assert real.result["round"] == len(real.metrics) - 1
+        assert real.result["round"] == 0
+        options["rounds"] = 1
+    simulated = federated.train(model, dict(zip(SITES, paths, strict=True)), shuffle=False, **options)
+    if options["test"]:
+        assert real.result["clients.test_loss"] == pytest.approx(
+            simulated.result["clients.test_loss"], abs=1e-3
+        )
     with pytest.raises(ValueError, match="each site keeps its personal model"):
         real.for_client("north")
     for site, path in zip(SITES, paths, strict=True):

@@ -95,3 +95,25 @@ def test_a_warning_says_that_sites_store_no_personal_models_under_an_old_hub(
         run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=1, hub=world.urls["alice"])
     assert "the sites have stored no personal models" in " ".join(str(run).split())
     assert not (tmp_path / "roleml-north/models").exists()
+
+
+@pytest.mark.broker
+def test_with_a_site_that_keeps_no_earlier_layers_the_last_round_is_the_result(
+    broker_node, broker_vhost, package_of, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "rows.csv").write_text("a,label\n" + "".join(f"{n},{'xy'[n < 150]}\n" for n in range(300)))
+    with world_on(broker_node, broker_vhost, tmp_path, ["north", "south"]) as world:
+        world.start_all("hub")
+        for name, version in (("north", None), ("south", "5bfe1437")):
+            world.configure(name, data={"rows.csv": "rows.csv"})
+            world.start(name, PYTHONPATH=package_of(version))
+        algorithm = {"type": "fedbn", "options": {"local": ["bias_1"]}}
+        at_hub = {"hub": world.urls["alice"], "fleet": {"at_least": 2}}
+        first_is_best = {"metric": "loss", "metric_mode": "max"}
+        run = federated.train("mlp", "rows.csv", algorithm=algorithm, rounds=2, **first_is_best, **at_hub)
+    assert run.result["round"] == 1
+    assert run.result["clients.test_loss.count"] == 2
+    caveats = {caveat.kind.value: (caveat.names, caveat.sites) for caveat in run.caveats}
+    assert caveats["best-layers-missing"] == (("1",), ("south",))
+    assert "warning" not in str(run)

@@ -53,10 +53,14 @@ for file in sys.argv[1:]:
     print(refusal(site, Assignment(1, "alice", "token"), submission) or "accepted")
 """
 OWN_ARCHITECTURE = """
+from roleml.library.algorithms import Ditto
 from roleml.library.architectures import Architecture, ClientNames, Coordinator
 
 class Leader(Coordinator):
     def train_round(self, this): ...
+
+class Declared(Ditto):
+    has_personal_model = True
 
 class Star(Architecture):
     def build(self, setup):
@@ -130,11 +134,12 @@ REFUSED: list[tuple[str, dict[str, Any]]] = [
         "Lasso and Poisson models",
         {"model": "sklearn.linear_model.Lasso", "target": "a", "task": "regression"},
     ),
+    ("has_personal_model", {**LINEAR, "algorithm": "released_star.Declared"}),
     ("deliver_as", {"fleet": {"deliver_as": "wear"}}),
     ("open runs", {"per_round": 2, "fleet": {"open": True}}),
 ]
 #: the features of `REFUSED` that the last release lacks too
-UNRELEASED: set[str] = {"channel_axis", "groups in npz files"}
+UNRELEASED: set[str] = {"has_personal_model", "channel_axis", "groups in npz files"}
 
 
 @pytest.fixture(autouse=True)

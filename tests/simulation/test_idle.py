@@ -88,6 +88,15 @@ def test_the_weights_are_the_same_as_with_all_models_in_memory(
     assert outcome(config, NONE_STAYS) == outcome(config, ALL_STAY)
 
 
+def test_an_idle_client_keeps_its_personal_layers_of_the_best_round(config: dict[str, Any]) -> None:
+    server = config["roles"]["server"]["coordinator"]
+    server["options"] |= {"algorithm": "fedbn", "rounds": 2, "evaluate_every": 1, "test_at_clients": True}
+    server["options"] |= {"metric": "clients.loss", "mode": "max"}  # so that the first round is the best
+    idle, resident = (outcome(config, limit, "call coordinator run") for limit in (NONE_STAYS, ALL_STAY))
+    assert idle["round"] == 0
+    assert idle == resident
+
+
 def test_a_handler_uses_one_thread_of_torch_wherever_it_runs() -> None:
     request = Request(Kind.TASK, ("server", "coordinator"), ("client1", "trainer"), "train", None)
     before = torch.get_num_threads()

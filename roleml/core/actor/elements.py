@@ -186,6 +186,13 @@ class ElementInstance(Generic[T]):
         """True if there is an object or a constructor. (The constructor may still fail.)"""
         return self._holder.get() is not None or self._options.constructor is not None
 
+    def has_only(self, constructor: object) -> bool:
+        """Return True if the element has this constructor, but neither arguments for it nor an object."""
+        options = self._options
+        return (
+            self._holder.get() is None and options.constructor is constructor and not options.constructor_args
+        )
+
     @property
     def serializable(self) -> bool:
         """True if there is a serializer."""

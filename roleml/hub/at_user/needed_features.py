@@ -63,6 +63,7 @@ def needed_features(
         "local layers": any(
             _keeps_whole_layers(options_of(role).get("algorithm"), sampled) for role in roles
         ),
+        "has_personal_model": sampled is not None and _declares_personal_model(sampled.method.algorithm),
         "answers and messages": any(map(_reads_conversations, readings_in(roles))),
         "nesterov": _sets_nesterov_of_fedavgm(config),
         "weights": has_weights,
@@ -127,6 +128,17 @@ def _keeps_whole_layers(algorithm: Any, sampled: Description | None) -> bool:
     from roleml.library.algorithms.fedbn import FedBN  # needs NumPy
 
     return FedBN(local).names_whole_layers(None if sampled is None else sampled.parameter_names)
+
+
+def _declares_personal_model(spec: Any) -> bool:
+    """Return True for a user's algorithm with `has_personal_model`, which earlier releases would ignore."""
+    if "." not in type_of(spec):
+        return False
+    from roleml.library.algorithms import registry  # needs NumPy
+
+    algorithm = registry.make_algorithm(spec)
+    is_declared = algorithm.has_personal_model is True and registry.is_validated_by_clients(algorithm)
+    return is_declared and algorithm.spec["type"] not in registry.ALGORITHMS
 
 
 def _sums_scores_of_images(roles: list[Any]) -> bool:

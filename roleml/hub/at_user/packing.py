@@ -24,7 +24,7 @@ from roleml.hub.at_user.needed_features import needed_features
 from roleml.hub.at_user.object_source import OBJECTS_MODULE, source_of_objects
 from roleml.hub.at_user.start_from import earlier_checksums, without_parent_folders
 from roleml.hub.common.checksums import joint_checksum
-from roleml.hub.common.open_runs import objection_to_options, objection_to_run
+from roleml.hub.common.open_runs import objection_to_options, objection_to_personal_models, objection_to_run
 from roleml.hub.common.submission import SCRIPT_FILE, SITES_STORE_MODELS, Study, Submission
 from roleml.library.conductor.fleet import FLEET, FleetOptions
 from roleml.library.conductor.helpers import match_actors
@@ -243,6 +243,8 @@ class Draft:
                 earlier_checksums=checksums,
             )
         _refuse(objection_to_run(study.config, study.fleet, study.actors))
+        if SITES_STORE_MODELS in (study.predictor or {}):
+            _refuse(objection_to_personal_models(study.fleet))
         submission = Submission.of(study, self.key_file, weights)
         submission.check_size()
         return submission

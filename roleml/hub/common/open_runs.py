@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from roleml.library.algorithms.names import WITH_PERSONAL_MODELS
 from roleml.library.conductor.clients import ClientNames
 from roleml.library.conductor.fleet import FleetOptions
 from roleml.runs.config_reader import element_of, find_step, is_class, options_of, role_at, steps_of, type_of
@@ -21,8 +22,7 @@ _NEEDS_ALL_SITES = "needs the same sites from start to end"
 _PERSONAL = "gives each site a personal model, and most sites of a fleet would have none, or an old one"
 _ALGORITHMS = {
     "scaffold": "resets its correction whenever a client leaves",
-    "fedbn": _PERSONAL,
-    "ditto": _PERSONAL,
+    **dict.fromkeys(WITH_PERSONAL_MODELS, _PERSONAL),
 }
 _CHOOSES_A_ROUND = (
     "compares rounds, but the validating sites change with each round, and the server has no validation set "
@@ -47,6 +47,13 @@ def objection_to_options(options: Mapping[str, Any], *, server_validates: bool =
     `server_validates` says that the server has a validation set, on which it can compare rounds.
     """
     return _first_sentence(_objections_to_options(options, server_validates))
+
+
+def objection_to_personal_models(fleet: FleetOptions) -> str:
+    """Return why a run whose algorithm declares personal models cannot have this `fleet`, or ""."""
+    if not fleet.open:
+        return ""
+    return _first_sentence(iter([f"its algorithm {_PERSONAL}; use fedavg, fedprox or fedadam"]))
 
 
 def objection_to_run(config: Mapping[str, Any], fleet: FleetOptions, actors: Collection[str]) -> str:

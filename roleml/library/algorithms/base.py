@@ -104,9 +104,12 @@ class Algorithm:
     """True if the answers of clients have a `state`. Protected clients cannot send one."""
 
     partial = False
-    """True if clients keep a part of the model, so that only they can test it.
+    """True if clients have personal layers: all that `travelling` leaves out. Only clients can test then."""
 
-    For both flags, only the value True counts. A subclass may use their names for something else.
+    has_personal_model = False
+    """True if `train` sets `personal`. The clients' scores then choose the round, and their models are saved.
+
+    For these three flags, only the value True counts. A subclass may use their names for something else.
     """
 
     entries = Added(Entries(), Entries)
@@ -116,7 +119,7 @@ class Algorithm:
     """At the server: all clients that can take part, selected or not."""
 
     personal: Any = None
-    """The state (`state_dict`) of a client's own model, if the client does not use the server's model."""
+    """A client's personal model, as `local.model.state_dict()` returns it. The client's tests use it."""
 
     #: the attributes after the constructor, each with its length
     _initial_attributes: Mapping[str, tuple[Any, int | None]] | None = None

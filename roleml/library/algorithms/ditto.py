@@ -17,6 +17,7 @@ class Ditto(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    has_personal_model = True
     keeps_only_copies = True
     names_its_tensors = True
 
@@ -46,3 +47,12 @@ class Ditto(Algorithm):
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         self.personal = state_dict["personal"]
+
+
+def only_inherits_declaration(algorithm: Algorithm) -> bool:
+    """Return True for a subclass of Ditto that does not repeat `has_personal_model`.
+
+    Releases before 1.2.0 let the server's scores choose its round, and such a program keeps its results.
+    """
+    declaring = next(cls for cls in type(algorithm).__mro__ if "has_personal_model" in vars(cls))
+    return declaring is Ditto and type(algorithm) is not Ditto

@@ -19,6 +19,7 @@ class FedNova(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    has_personal_model = False
     keeps_only_copies = True
     names_its_tensors = True
     reports = True

@@ -15,6 +15,7 @@ class FedProx(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    has_personal_model = False
     keeps_only_copies = True
     names_its_tensors = True
     stacks_as = "fedprox"  # if you change `train` in a copy of this class, remove this line

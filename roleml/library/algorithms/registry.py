@@ -10,12 +10,12 @@ from typing import Any
 
 from roleml.core.logs import warn_once
 from roleml.library.algorithms.base import Algorithm
-from roleml.library.algorithms.ditto import Ditto
+from roleml.library.algorithms.ditto import Ditto, only_inherits_declaration
 from roleml.library.algorithms.fedbn import FEDPER_ADVICE, FedBN
 from roleml.library.algorithms.fednova import FedNova
 from roleml.library.algorithms.fedprox import FedProx
 from roleml.library.algorithms.scaffold import Scaffold
-from roleml.library.declarations import names_in
+from roleml.library.declarations import declared, names_in
 from roleml.shared.importing import as_definition, load
 from roleml.shared.suggestions import nearest
 
@@ -60,8 +60,20 @@ def make_algorithm(spec: Any = None) -> Algorithm:
 
 
 def has_personal_models(algorithm: Algorithm) -> bool:
-    """Return True if an algorithm gives each client a model of its own, or a part of one."""
-    return algorithm.partial is True or isinstance(algorithm, Ditto)
+    """Return True if an algorithm declares personal layers or a personal model."""
+    return algorithm.partial is True or algorithm.has_personal_model is True
+
+
+def is_validated_by_clients(algorithm: Algorithm) -> bool:
+    """Return True if the scores of the clients' personal models choose a run's round, not the server's."""
+    if algorithm.partial is True:
+        return True
+    return algorithm.has_personal_model is True and not only_inherits_declaration(algorithm)
+
+
+def may_set_personal(algorithm: Algorithm) -> bool:
+    """Return True if an algorithm has its own `train`, and does not declare whether that sets `personal`."""
+    return declared(algorithm, "has_personal_model") is None
 
 
 def needs_fixed_clients(algorithm: Algorithm) -> str:
@@ -118,9 +130,12 @@ def unsaved_attributes(algorithm: Algorithm) -> list[str]:
     initial = algorithm._initial_attributes
     if initial is None or not _lacking(type(algorithm)):
         return []
+    attributes = _attributes(algorithm)
+    if algorithm.has_personal_model is True:  # the client saves it
+        attributes.pop("personal", None)
     return [
         name
-        for name, (value, length) in _attributes(algorithm).items()
+        for name, (value, length) in attributes.items()
         if name not in initial or initial[name][0] is not value or initial[name][1] != length
     ]
 

@@ -29,6 +29,7 @@ class Scaffold(Algorithm):
     """
 
     changes_training = trains_as_usual = needs_hooks = True
+    has_personal_model = False
     keeps_only_copies = True
     names_its_tensors = True
     reports = True

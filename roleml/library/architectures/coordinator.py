@@ -262,6 +262,9 @@ class Coordinator(BaseCoordinator):
         spent_s = self._progress.seconds + this.seconds
         return this.shown < this.cohort.rounds and not self.__is_out_of_time(spent_s)
 
+    def _trains_across_rounds(self) -> bool:
+        return bool(self.__cancel_turns)
+
     def _before_rounds(self) -> None:
         self.__trained_ahead = None
         self.aggregation.describe(self.model())

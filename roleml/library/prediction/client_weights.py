@@ -48,8 +48,9 @@ def read_client_weights(
     actors = stored_clients(folder, names)
     if file is None or not actors:
         raise ValueError(
-            f"the run in {folder} has no models of single clients. A complete simulation of fedbn, ditto, "
-            f"gossip or local has them, but noise rules out personal models; on real sites, "
+            f"the run in {folder} has no models of single clients. A complete simulation has them if its "
+            f"algorithm has personal models, and with gossip or local; noise rules out personal models. "
+            f"On real sites, "
             f"{WHERE_SITES_KEEP_MODELS}"
         )
     actor = actors.get(client) or _numbered_actor(client, names, numbers)

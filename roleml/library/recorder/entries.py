@@ -30,6 +30,8 @@ WORST_CLIENTS = "worst_clients"
 UNTESTED = "untested"
 #: The caveats that a coordinator has found about its result: their kinds, or results of `Caveat.to_plain`.
 CAVEATS = "caveats"
+#: The fact that the clients have personal models, with the `round` of the stored ones, counted from 1.
+PERSONAL_MODELS = "personal_models"
 #: The reason why a solver has ended before its limit of rounds.
 SOLVER_END = "solver_end"
 #: Numbers about the work itself, which say nothing about its quality.

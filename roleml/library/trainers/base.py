@@ -22,6 +22,7 @@ from roleml.library.models.entries import Entries
 from roleml.library.rounds.validation_data import validation_data
 from roleml.library.trainers.local_testing import LocalTester
 from roleml.library.trainers.local_training import ParamLoader
+from roleml.library.trainers.personal import KeptLayers
 from roleml.library.trainers.saved_state import params_to_save
 
 
@@ -36,6 +37,8 @@ class BaseModelMaintainer(Role):
     """True if `apply_update` does nothing else, so that a round may load the parameters without it."""
     evaluates_as_usual = True
     """True if `evaluate` does nothing else, so that a borrowed model need not be saved for each test."""
+    tests_kept_layers = True
+    """True if `evaluate` and `store_personal_model` apply `layers`, so that the best round can be tested."""
     #: at a site, the function that stores the personal model, which is then never sent
     on_personal_model: Callable[[Any], None] | None = None
 
@@ -71,12 +74,13 @@ class BaseModelMaintainer(Role):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint. Subclasses add everything else that they need to continue."""
-        return params_to_save(self.model, self.logger)
+        return {**params_to_save(self.model, self.logger), **self._kept_personal_layers.state_dict()}
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore a state that `state_dict` returned."""
         if "model" in state_dict:
             self.model().set_params(state_dict["model"])
+        self._kept_personal_layers.load_state_dict(state_dict)
 
     @Service(expand=True, checkpoint=True)
     def apply_update(self, _: RoleInstanceID, update: Any) -> None:
@@ -113,21 +117,27 @@ class BaseModelMaintainer(Role):
 
     @Task(expand=True, self_contained=True)
     def evaluate(
-        self, _: RoleInstanceID, update: Any = None, part: str | None = None, scores: Sequence[str] = ()
+        self,
+        _: RoleInstanceID,
+        update: Any = None,
+        part: str | None = None,
+        scores: Sequence[str] = (),
+        layers: str | None = None,
     ) -> dict[str, Any]:
         """Test a model, and return `{"data_size": 120, "metrics": {...}}`.
 
         If the algorithm gives this role its own model, that model is tested. Otherwise, it is the model with
         the parameters in `update`. For names missing in `update`, the current values of this role's model are
-        used. This role's model is not changed.
+        used, or those that `keep_personal_layers` has kept with the label `layers`. The model is not changed.
 
         If there is a `dataset_validation`, it is used unless `part` is `test`, and the answer names the
         `part`. With `scores`, the answer has the counts of a `Tally` as `tally`. The answer for the part
         `test` has `has_groups` if its samples are not independent, since they were read with `group`.
+        Without a `dataset_test`, that answer has `lacks_test_set`.
         """
         self.require_public()
         with self.lock:
-            loaded_model = self.__tester.loaded(update, self._personal_state())
+            loaded_model = self.__tester.loaded(self.__with_layers(update, layers), self._personal_state())
             answer, metrics = self.__tester.evaluate(
                 loaded_model, self.dataset_test, validation_data(self), part, scores
             )
@@ -136,14 +146,14 @@ class BaseModelMaintainer(Role):
         return answer
 
     @Task(expand=True, self_contained=True)
-    def store_personal_model(self, _: RoleInstanceID, update: Any) -> Any:
+    def store_personal_model(self, _: RoleInstanceID, update: Any, layers: str | None = None) -> Any:
         """Store the model that `evaluate` tests for this `update`. A site keeps it, and returns None.
 
         Elsewhere, return the model's parameters for the caller to store, without those that `update` has set.
         """
         if self.on_personal_model is None and (self.private or not is_simulated(self)):
             self.require_public()
-        with self.lock, self.__tester.loaded(update, self._personal_state()):
+        with self.lock, self.__tester.loaded(self.__with_layers(update, layers), self._personal_state()):
             if self.on_personal_model is not None:
                 self.on_personal_model(self.model())
                 return None
@@ -151,6 +161,41 @@ class BaseModelMaintainer(Role):
             if self._personal_state() is None and isinstance(params, Mapping):
                 params = {name: value for name, value in params.items() if name not in update} or params
             return copy.deepcopy(params)
+
+    @Task(expand=True, checkpoint=True, self_contained=True)
+    def keep_personal_layers(
+        self, _: RoleInstanceID, label: str, shared_names: Sequence[str], others: Sequence[str] = ()
+    ) -> None:
+        """Keep a copy of the model's entries that are not in `shared_names`, for a later test.
+
+        Of the earlier copies, only those with the labels in `others` stay. No copy leaves this role.
+        """
+        with self.lock:
+            self._kept_personal_layers.keep(self.model(), label, shared_names, others)
+
+    @Task(expand=True, self_contained=True)
+    def describe_personal(self, _: RoleInstanceID) -> dict[str, Any]:
+        """Tell whether this role has a personal model (`has_model`), and which kept `layers` it can test."""
+        self.require(
+            not self.private, f"{self.id} protects its data, and sends nothing but updates with noise"
+        )
+        with self.lock:
+            has_model = self._personal_state() is not None
+            can_test_layers = declared(self, "tests_kept_layers") and not has_model
+            labels = list(self._kept_personal_layers.by_label) if can_test_layers else []
+        return {"has_model": has_model, "layers": labels}
+
+    @cached_property
+    def _kept_personal_layers(self) -> KeptLayers:
+        return KeptLayers()
+
+    def __with_layers(self, update: Any, label: str | None) -> Any:
+        """Return a server's parameters with the kept layers of a label. Raises CallerError without them."""
+        if label is None:
+            return update
+        kept = self._kept_personal_layers.by_label
+        self.require(label in kept, f"{self.id} has not kept its personal layers of the chosen round")
+        return {**copy.deepcopy(kept[label]), **update}
 
     def _report_test(self, metrics: dict[str, Any]) -> None:
         self.test_completed.emit(args=metrics)

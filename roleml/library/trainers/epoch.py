@@ -85,8 +85,13 @@ class EpochTrainer(SummingTrainer):
         return {**super().state_dict(), **self._state_without_model()}
 
     def _state_without_model(self) -> dict[str, Any]:
-        """Return the count of epochs, and the states of the algorithm, the update steps and the shuffling."""
-        return {**self.__local.state_dict(), "generators": shuffling_states(self.dataset, self.current_epoch)}
+        """Return the count of epochs, the kept layers, and the states of algorithm, steps and shuffling."""
+        generators = shuffling_states(self.dataset, self.current_epoch)
+        return {
+            **self.__local.state_dict(),
+            **self._kept_personal_layers.state_dict(),
+            "generators": generators,
+        }
 
     def load_state_dict(self, state_dict: Mapping[str, Any]) -> None:
         """Restore the state that `state_dict` has returned."""

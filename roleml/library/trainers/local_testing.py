@@ -9,16 +9,19 @@ from contextvars import ContextVar
 from typing import Any
 
 from roleml.core.actor.actor import is_simulated
+from roleml.core.actor.elements import ElementInstance
 from roleml.core.role.base import Role
 from roleml.core.role.elements import Element
 from roleml.core.role.types import Stateful
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
+from roleml.library.data.generic.views import DatasetViewFactory
 from roleml.library.models.bases import Testable
 from roleml.library.scoring.single_pass import ScoredTest
 from roleml.library.scoring.tally import Tally
 from roleml.library.scoring.uncertainty import has_groups
 from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.local_training import ParamLoader
+from roleml.library.trainers.personal import explaining_personal_form
 
 _is_restored_later: ContextVar[bool] = ContextVar("roleml_restored_later", default=False)
 
@@ -69,7 +72,11 @@ class LocalTester:
             if personal is None:
                 self._loader.load(model, update)
             else:
-                model.load_state_dict(personal)
+                with explaining_personal_form(model, lambda: personal):
+                    if hasattr(model, "load_state_dict"):
+                        model.load_state_dict(personal)
+                    else:
+                        model.set_params(copy.deepcopy(personal))
             yield
 
     def evaluate(
@@ -92,6 +99,8 @@ class LocalTester:
         elif validation_data is not None:
             answer["part"] = "validation"
             data = validation_data
+        if part and _is_missing(test_data):
+            return {**answer, "lacks_test_set": True}, None
         with loaded_model:
             if data.implemented and count_samples(data()) == 0:
                 return answer, None
@@ -103,6 +112,14 @@ class LocalTester:
         if samples:
             answer.update(data_size=samples, metrics=metrics)
         return answer, metrics
+
+
+def _is_missing(data: Element[Any]) -> bool:
+    """Return True if nobody has configured a dataset. Its default constructor would need arguments."""
+    element: object = data
+    return not data.implemented or (
+        isinstance(element, ElementInstance) and element.has_only(DatasetViewFactory)
+    )
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from roleml.library.algorithms import (
     saved_state,
 )
 from roleml.library.algorithms.fedprox import mu_of
+from roleml.library.algorithms.registry import is_validated_by_clients
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.batching.stream_batches import StoredStreamBatches
 from roleml.library.data.generic.counting import Passes, count_samples, shown_pass
@@ -41,6 +42,11 @@ from roleml.library.trainers.current_client import as_client
 from roleml.library.trainers.device_turns import train_with_algorithm, turn_for_epochs
 from roleml.library.trainers.local_steps import ChosenBatches, DataPosition, split_steps
 from roleml.library.trainers.memory import Memory
+from roleml.library.trainers.personal import (
+    explaining_personal_form,
+    personal_missing_in,
+    require_personal_form,
+)
 from roleml.library.trainers.planner import FixedTrainingPlanner, TrainingPlanner
 from roleml.library.trainers.seeding import seeded_training
 from roleml.library.updates.sender import Sender
@@ -183,8 +189,12 @@ class LocalTrainer:
 
         local = LocalTraining(self._role.id, model, run_in_turn)
         statistics = _fixed_statistics(model) if self.private else nullcontext()
-        with statistics, as_client(self._role, data, round_number):
+        had_personal = algorithm.personal is not None
+        explaining = explaining_personal_form(model, lambda: algorithm.personal)
+        with statistics, as_client(self._role, data, round_number), explaining:
             returned = train_with_algorithm(algorithm, local, request.state)
+        if not had_personal and is_validated_by_clients(algorithm) and algorithm.has_personal_model is True:
+            require_personal_form(model, algorithm.personal)
         if not isinstance(returned, (tuple, list)) or len(returned) != 2:
             raise TypeError(
                 f"{type(algorithm).__qualname__}.train must return the weights and a further answer, as "
@@ -318,9 +328,13 @@ class LocalTrainer:
     def state_dict(self) -> dict[str, Any]:
         """Return the client's state for a checkpoint, without the model."""
         algorithm = self.memory().algorithm
+        saved = {"spec": algorithm.spec, "state": saved_state(algorithm)}
+        personal = personal_missing_in(saved["state"], algorithm)
+        if personal is not None:
+            saved["personal"] = personal
         state = {
             "current_epoch": self.epoch,
-            "algorithm": {"spec": algorithm.spec, "state": saved_state(algorithm)},
+            "algorithm": saved,
             "updates": self.updates.state_dict(),
         }
         if self.__positions:
@@ -335,6 +349,8 @@ class LocalTrainer:
         algorithm = state_dict.get("algorithm")
         if algorithm:  # format 1 has neither algorithms nor steps for updates
             self.use(algorithm["spec"]).load_state_dict(algorithm["state"])
+            if "personal" in algorithm:
+                self.memory().algorithm.personal = algorithm["personal"]
         updates = state_dict.get("updates")
         if updates:
             self.updates.load_state_dict(updates)

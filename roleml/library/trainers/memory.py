@@ -8,6 +8,7 @@ from typing import Any
 from roleml.library.algorithms import Algorithm, make_algorithm
 from roleml.library.models.parameters import size_of
 from roleml.library.secure.role import HeldTerms
+from roleml.library.trainers.personal import personal_missing_in
 from roleml.library.updates.pipeline import Pipeline
 
 
@@ -37,6 +38,7 @@ class Memory(HeldTerms):
         cls = type(self.algorithm)
         spec = self.algorithm.spec
         state = self.algorithm.state_dict()
+        personal = personal_missing_in(state, self.algorithm)
         if state:
             self.algorithm = Algorithm()
         lost = self.updates.lost
@@ -49,6 +51,8 @@ class Memory(HeldTerms):
             if values["algorithm"]:
                 self.algorithm = make_algorithm({**spec, "type": cls})
                 self.algorithm.load_state_dict(values["algorithm"])
+                if personal is not None:
+                    self.algorithm.personal = personal
             self.updates.lost = values["lost"]
             self.arrays = values["held"]
 

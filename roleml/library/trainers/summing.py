@@ -50,6 +50,8 @@ class SummingTrainer(BaseModelMaintainer, Summand):
         with self.lock, for_sum():
             answer = self.evaluate(caller, args, payloads)  # type: ignore[arg-type]  # as a handler
             samples, metrics = checked_test(answer)
+            if answer.get("lacks_test_set"):
+                return {"part": answer.get("part"), "receipt": None, "lacks_test_set": True}
             receipt = None
             if samples:
                 tally = Tally(args.get("scores", ()))

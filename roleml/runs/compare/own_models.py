@@ -10,14 +10,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from roleml.library.algorithms.names import WITH_PERSONAL_MODELS
 from roleml.library.rounds.metrics import CLIENTS, DISTANCE, MEAN_MODEL, OWN, for_model, plain_name
 from roleml.runs.compare.recorded_run import RecordedRun
 from roleml.runs.config_reader import type_of
 from roleml.runs.settings import settings
 from roleml.shared.intervals import ENDS
-
-#: the algorithms with which the clients' tests are those of their personal models
-_PERSONAL_ALGORITHMS = ("ditto", "fedbn")
 
 
 def names_model(metric: str) -> bool:
@@ -89,8 +87,6 @@ def _is_observed(run: RecordedRun) -> bool:
 
 
 def _has_personal_algorithm(run: RecordedRun) -> bool:
-    """Return True if a run's algorithm, such as Ditto, lets each client keep a model or a part of one."""
-    for setting in settings(run.config):
-        if setting.names[-2:] == ("options", "algorithm") and type_of(setting.value) in _PERSONAL_ALGORITHMS:
-            return True
-    return False
+    """Return True if a run's algorithm lets each client keep a model or a part of one."""
+    algorithms = (each.value for each in settings(run.config) if each.names[-2:] == ("options", "algorithm"))
+    return run.has_personal_models or any(type_of(each) in WITH_PERSONAL_MODELS for each in algorithms)

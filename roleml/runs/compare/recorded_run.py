@@ -53,6 +53,8 @@ class RecordedRun:
     caveats: Sequence[Caveat] = ()
     #: the duration as text, if the run has the virtual clock
     simulated: str = ""
+    #: True if the record says that the clients have personal models
+    has_personal_models: bool = False
 
     @property
     def fault(self) -> str | None:
@@ -189,6 +191,7 @@ def read_run(folder: Path) -> RecordedRun:
         collector.in_rounds,
         stored.caveats,
         stored.simulated,
+        stored.digest.personal_round is not None,
     )
 
 

@@ -14,6 +14,7 @@ from roleml.library.recorder.entries import (
     CAVEATS,
     CHOSEN_STEP,
     PARTICIPANTS,
+    PERSONAL_MODELS,
     SOLVER_END,
     STEPS,
     TOTAL_BYTES,
@@ -37,7 +38,9 @@ LATE_S = 0.25
 #: The number of rounds by which the entries of a participant may be behind in the file.
 _MOST_BEHIND = 100
 #: An entry with one of these values tells of the run as a whole.
-_OF_COORDINATORS = frozenset((PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS, SOLVER_END))
+_OF_COORDINATORS = frozenset(
+    (PARTICIPANTS, STEPS, CHOSEN_STEP, TOTAL_BYTES, UNTESTED, CAVEATS, SOLVER_END, PERSONAL_MODELS)
+)
 
 
 class Span(NamedTuple):
@@ -109,6 +112,8 @@ class Digest:
     caveats: Sequence[Caveat] = ()
     #: True if a solver has ended because its weights have converged
     has_converged: bool = False
+    #: the round of the clients' personal models, if the coordinator has logged it, as it does from 1.2.0 on
+    personal_round: int | None = None
 
     @property
     def is_federated(self) -> bool:
@@ -179,6 +184,7 @@ class Digester:
         self._contributions = ContributionCounter()
         self._caveats: Sequence[Caveat] = ()
         self._has_converged = False
+        self._personal_round: int | None = None
         self._began = math.inf
         self._ended = -math.inf
         self._digest: Digest | None = None
@@ -201,10 +207,13 @@ class Digester:
             return  # most entries are the clients', of which a comparison needs only the curves
         if isinstance(entry.values.get(CAVEATS), list):
             found = [{"kind": each} if isinstance(each, str) else each for each in entry.values[CAVEATS]]
-            self._caveats = read_caveats(found)
+            self._caveats = list(dict.fromkeys([*self._caveats, *read_caveats(found)]))
         elif STEPS in entry.values and PARTICIPANTS in entry.values:  # the run begins, or is continued
             self._caveats = ()
             self._has_converged = False
+            self._personal_round = None
+        elif isinstance(number := mapping_at(entry.values, PERSONAL_MODELS).get("round"), int):
+            self._personal_round = number
         elif SOLVER_END in entry.values:
             self._has_converged = True
         self._add_testers(entry)
@@ -270,4 +279,5 @@ class Digester:
             self._curves if self._exact else None,
             self._caveats,
             self._has_converged,
+            self._personal_round,
         )

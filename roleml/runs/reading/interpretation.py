@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from roleml.library.algorithms.names import WITH_PERSONAL_LAYERS, WITH_PERSONAL_MODELS
 from roleml.library.caveats import Caveat, CaveatKind, merge_caveats
 from roleml.library.recorder.entries import CHOSEN_STEP, NOT_SCORES
 from roleml.library.recorder.progress import Step
@@ -59,7 +60,7 @@ class Interpretation:
         if chosen_round == (self._option("validate_every") or 1) and self._has_loss_fallen(returned, metric):
             caveats.append(Caveat(CaveatKind.FIRST_ROUND_CHOSEN))
         personal_round = self._round_of_personal_models(returned)
-        if personal_round not in (None, chosen_round) and self._algorithm() == "fedbn":
+        if personal_round not in (None, chosen_round) and self._has_unlogged(WITH_PERSONAL_LAYERS):
             caveats.append(Caveat(CaveatKind.LAYERS_OF_TWO_ROUNDS))
         return RunResult(
             chosen_round=chosen_round,
@@ -111,11 +112,17 @@ class Interpretation:
         return type_of(algorithm).rpartition(".")[2] or None
 
     def _round_of_personal_models(self, returned: Mapping[str, Any]) -> int | None:
-        """Return the last round if a final test has used personal models. Clients keep no earlier ones."""
+        """Return the round of the personal models, if a final test has used them."""
         is_tested = any(name.startswith(f"{CLIENTS}test_") for name in returned)
-        if is_tested and self._algorithm() in ("fedbn", "ditto") and CHOSEN_STEP in self.digest.tested:
+        if not is_tested or CHOSEN_STEP not in self.digest.tested:
+            return None
+        if self._has_unlogged(WITH_PERSONAL_MODELS):
             return int(self.digest.progress.done)
-        return None
+        return self.digest.personal_round
+
+    def _has_unlogged(self, algorithms: Sequence[str]) -> bool:
+        """Return True if a run has one of these algorithms, and a coordinator of a release before 1.2.0."""
+        return self.digest.personal_round is None and self._algorithm() in algorithms
 
     def _option(self, name: str) -> Any:
         """Return an option of `train` that the run has recorded, or None."""

@@ -102,7 +102,7 @@ class RunResult:
     #: True if the clients' scores are whatever their training scripts have reported
     is_from_scripts: bool
     server_has_data: bool
-    #: the last round, if the clients' test has used their personal models of that round
+    #: the round of the clients' personal models, if their final test has used these
     personal_round: int | None = None
     #: only for an open run, which has counts in place of `sites`
     fleet: FleetSummary | None = None

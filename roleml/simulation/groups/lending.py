@@ -224,8 +224,11 @@ class Borrower:
 
 
 def sent_weight_names(message: Message) -> frozenset[str]:
-    """Return the names of the weights in a message's payload `update`, if it has named weights."""
+    """Return the names of the weights in a message's payload `update`, if it has named weights.
+
+    The task `keep-personal-layers` only names the weights that it does not need.
+    """
     update = message.payloads.get("update")
     if isinstance(update, Mapping):
         return frozenset(update)
-    return frozenset()
+    return frozenset(message.args.get("shared_names", ()) if update is None else ())

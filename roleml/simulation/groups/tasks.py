@@ -115,7 +115,7 @@ def _private_copy(message: Message, *, shares_arrays: bool) -> Message:
     With `shares_arrays`, the arrays in the payload `update` are copied only if steps for updates get them.
     """
     args = _deep_copy(message.args)
-    if not shares_arrays or args.get("updates"):
+    if not shares_arrays or args.get("updates") or "update" not in message.payloads:
         return Message(args, _deep_copy(message.payloads))
     payloads = _deep_copy({**message.payloads, "update": None})
     payloads["update"] = dict(message.payloads["update"])

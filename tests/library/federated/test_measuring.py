@@ -63,10 +63,13 @@ def test_validation_chooses_the_model_and_the_test_is_made_once(host: Host, metr
     assert "loss" not in result
 
 
-def test_a_run_has_a_result_if_clients_have_no_test_part(host: Host, caplog: Any) -> None:
+@pytest.mark.parametrize("is_asked_for", [False, True])
+def test_a_run_has_a_result_if_clients_have_no_test_part(host: Host, caplog: Any, is_asked_for: bool) -> None:
     trainers: Any = [(EpochTrainer(), {"model": Walker(), "dataset": [0], "dataset_validation": [3]})]
-    assert Federation(host, trainers, metric="clients.loss", evaluate_every=1).run()["clients.val_loss"] == 2
-    assert "the result lacks the test on the clients' 'dataset_test'" in caplog.text
+    options: Any = {"metric": "clients.loss", "evaluate_every": 1, "test_at_clients": is_asked_for}
+    assert Federation(host, trainers, **options).run()["clients.val_loss"] == 2
+    assert ("the result lacks the test on the clients' 'dataset_test'" in caplog.text) == is_asked_for
+    assert "DatasetViewFactory" not in caplog.text
 
 
 @pytest.mark.slow

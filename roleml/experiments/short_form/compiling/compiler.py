@@ -35,7 +35,7 @@ from roleml.experiments.short_form.compiling.role_options import (
 )
 from roleml.experiments.short_form.compiling.testing import compile_test
 from roleml.experiments.short_form.compiling.trees_and_statistics import compile_tables
-from roleml.library.algorithms.registry import has_personal_models
+from roleml.library.algorithms.registry import has_personal_models, may_set_personal
 from roleml.library.architectures import ClientNames, Setup
 from roleml.library.caveats import Caveat, CaveatKind
 from roleml.library.conductor.helpers import Template, escaped
@@ -49,11 +49,13 @@ from roleml.library.rounds.results.solver import MOST_ROUNDS
 from roleml.library.rounds.results.stopping import require_known_direction
 from roleml.library.rounds.schedules import is_on_demand, needs_function
 from roleml.library.updates.pipeline import STEPS, Pipeline, read_steps
+from roleml.names import SHORT_NAMES
 from roleml.runs.folder import IN_RUN
 from roleml.runs.notes import RunNotes
 from roleml.runs.settings import replaced, settings
 from roleml.shared.collections.nested import value_at
 from roleml.shared.errors import option_error
+from roleml.shared.importing import as_definition
 
 Config = dict[str, Any]
 
@@ -205,6 +207,8 @@ def _compile_training(
     )
     layout = layout_of(architecture, setup)
     is_personal = has_personal_models(choices.algorithm)
+    if not is_personal and may_set_personal(choices.algorithm):  # the file is only written if it does
+        is_personal = _can_collect_personal_models(layout)
     if is_personal and not data.on_sites and not Pipeline(steps).private:  # noise would not cover the file
         layout = _with_file_of_personal_models(layout)
     description = Description(
@@ -218,6 +222,15 @@ def _compile_training(
     if options.baselines:
         layout = with_baselines(layout, setup, server_model.choice)
     return layout, description
+
+
+def _can_collect_personal_models(layout: Config) -> bool:
+    """Return True if an architecture's coordinator has an element for them. A user's own role may lack it."""
+    role = value_at(layout, "roles", coordinating_actor(layout["roles"]), "coordinator")
+    name = value_at(role, "class")
+    if name is None or value_at(role, "impl") is None:
+        return False
+    return hasattr(as_definition(SHORT_NAMES.get(name, name)), "stored_personal_models")
 
 
 def _with_file_of_personal_models(layout: Config) -> Config:

@@ -9,6 +9,7 @@ from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.experiments.short_form.compiling.data_facts import DataFacts
 from roleml.experiments.short_form.compiling.decisions import Decisions
 from roleml.library.algorithms import Algorithm
+from roleml.library.algorithms.registry import is_validated_by_clients
 from roleml.library.data.common.options import listed
 from roleml.library.data.common.schema import Schema
 from roleml.library.data.common.strings import some
@@ -104,7 +105,7 @@ def _only_clients_can_evaluate(data: DataFacts, algorithm: Algorithm) -> bool:
     """
     if not data.are_here:
         return True
-    is_personal = algorithm.partial is True or algorithm.spec["type"] == "ditto"
+    is_personal = is_validated_by_clients(algorithm)
     if is_personal and data.held_out:
         raise option_error(
             "algorithm",

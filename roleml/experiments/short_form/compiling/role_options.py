@@ -8,6 +8,7 @@ from typing import Any
 from roleml.experiments.short_form.choices.plan_options import PlanOptions
 from roleml.experiments.short_form.choices.resolved import Choices
 from roleml.experiments.short_form.compiling.data_facts import DataFacts
+from roleml.library.algorithms.registry import has_personal_models
 from roleml.library.frameworks.table import framework_of
 from roleml.library.mergers.robust import least_models, merger_factory
 from roleml.library.rounds.clients.participation import Participation
@@ -77,7 +78,7 @@ def dp_sgd_options(plan: PlanOptions, choices: Choices, model: Mapping[str, Any]
         raise option_error(
             "of", "is records, which needs a torch module as 'model', and neither 'fit' nor 'script'"
         )
-    if algorithm.partial is True or algorithm.spec["type"] == "ditto" or choices.own_algorithm:
+    if has_personal_models(algorithm) or choices.own_algorithm:
         raise option_error(
             "algorithm", "may use records outside of the protected training; try fedavg or fedprox"
         )

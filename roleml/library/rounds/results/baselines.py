@@ -52,11 +52,18 @@ class Baselines:
             self._pool.record(each, change)
 
     def compare(
-        self, model: Any, rounds: int, goal: Goal, own: Mapping[RoleInstanceID, Any] | None = None
+        self,
+        model: Any,
+        rounds: int,
+        goal: Goal,
+        own: Mapping[RoleInstanceID, Any] | None = None,
+        *,
+        args: Mapping[str, Any] | None = None,
     ) -> dict[str, Any]:
         """Train the baselines for as many rounds as the run, each with its own choice of the best round.
 
         If the run has given each client its `own` parameters, such as those of a cluster, these are `common`.
+        `args` are added to the requests that test the run's model.
 
         Return the main `metric`; for each of the `clients`, its test `samples` and the metrics of each
         model; and the `mean` of these metrics over the samples of the clients that have tested all models.
@@ -78,7 +85,8 @@ class Baselines:
         params = own
         if params is None:
             params = dict.fromkeys(clients, self._aggregation.sent(model.get_params()))
-        common = {each: Message(test, {"update": params[each]}) for each in clients if each in params}
+        common_test = {**test, **(args or {})}
+        common = {each: Message(common_test, {"update": params[each]}) for each in clients if each in params}
         tests = {
             "local": self._collect_tests("train-alone", dict.fromkeys(alone, Message(training, {}))),
             "common": self._collect_tests("evaluate", common),

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,12 +25,14 @@ class RunParts:
     metrics: Metrics
     #: returns False if each model is trained by a single client
     merges_clients: Callable[[], bool]
+    #: True if the run has no complete round yet
+    is_new: bool
 
 
 class ResultChoice:
     """The rule for a run's result. A coordinator calls these methods in their order, in the run's thread.
 
-    The run returns the weights that its model has after `after_test`. The result has the metrics of
+    The run returns the weights that its model has after `finish`. The result has the metrics of
     `progress.best`, or of the last round if that is None, and those of the final test.
     """
 
@@ -69,11 +71,16 @@ class ResultChoice:
     def conclude(self, progress: Progress) -> None:
         """Settle `progress.best` without asking any client. A cancelled run ends with this call."""
 
-    def load(self, progress: Progress) -> None:
-        """Give the model the weights for the final test. It has those of the last round."""
+    def finish(self, progress: Progress, test: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+        """Give the model the weights of the result, and return the metrics of the final `test`, or {}.
 
-    def after_test(self, progress: Progress, tested: Mapping[str, Any]) -> None:
-        """Store the rest of the result. `tested` has the metrics of the final test, if there was one."""
+        The model begins with the weights of the last round.
+        """
+        return test()
+
+    def args_for_test(self) -> dict[str, Any]:
+        """Return the args that a request needs so that its client tests the result, and no other model."""
+        return {}
 
 
 class LastRound(ResultChoice):
@@ -86,10 +93,11 @@ class BestRound(ResultChoice):
     def __init__(self, run: RunParts) -> None:
         self._run = run
 
-    def load(self, progress: Progress) -> None:
+    def finish(self, progress: Progress, test: Callable[[], dict[str, Any]]) -> dict[str, Any]:
         metric = self._run.goal.metric
         if progress.best is not None:
             self._run.model().set_params(progress.best.params)
         elif metric is not None:
             logger = self._run.aggregation.role.logger
             logger.warning("%s had no value in any round, so the result is the last model", metric)
+        return test()

@@ -4,7 +4,9 @@
 - `BestRound`: with a `metric`, it returns those of the round with the best value.
 - `ConvergedFit`: a solver's rounds approach the fit on all rows, so the last one wins, whatever the metric.
 - `WithPersonalLayers`: each client completes the shared weights with its own layers of the same round.
+  That is the best round, or the last one if a client of the final test lacks the best round's layers.
 - `WithPersonalModels`: the shared weights are chosen as above, and each client has a model beside them.
+  `WithUndeclaredModels` does the same if the clients say that they have such models.
 """
 
 from __future__ import annotations
@@ -13,10 +15,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from roleml.library.algorithms.base import Algorithm
-from roleml.library.algorithms.registry import has_personal_models
+from roleml.library.algorithms.registry import has_personal_models, may_set_personal
 from roleml.library.rounds.results.choice import BestRound, LastRound, ResultChoice, RunParts
 from roleml.library.rounds.results.personal_models import PersonalClients
-from roleml.library.rounds.results.personal_results import WithPersonalLayers, WithPersonalModels
+from roleml.library.rounds.results.personal_results import (
+    KEPT_ROUNDS,
+    PERSONAL_ROUND,
+    WithPersonalLayers,
+    WithPersonalModels,
+    WithUndeclaredModels,
+)
 from roleml.library.rounds.results.solver import ConvergedFit, EstimatorFit, is_estimator, is_solved
 
 
@@ -33,6 +41,8 @@ def choose_result(
         return WithPersonalLayers(run, shared, clients, state)
     if has_personal_models(algorithm):
         return WithPersonalModels(run, shared, clients, state)
+    if may_set_personal(algorithm) and clients.can_store_undeclared:
+        return WithUndeclaredModels(run, shared, clients, state)
     return shared
 
 
@@ -40,7 +50,8 @@ class Unchosen(ResultChoice):
     """The placeholder until a run begins. It passes on the entries that any kind has in a checkpoint."""
 
     def __init__(self, checkpoint: Mapping[str, Any]) -> None:
-        self._state = {key: checkpoint[key] for key in ("solver", "personal_round") if key in checkpoint}
+        keys = ("solver", PERSONAL_ROUND, KEPT_ROUNDS)
+        self._state = {key: checkpoint[key] for key in keys if key in checkpoint}
 
     def state_dict(self) -> dict[str, Any]:
         return self._state

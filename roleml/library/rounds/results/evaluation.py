@@ -11,7 +11,7 @@ from roleml.core.context import RoleInstanceID
 from roleml.core.logs import active_actor, warn_once
 from roleml.core.role.exceptions import RoleInteractionError
 from roleml.core.role.types import Message
-from roleml.library.algorithms import ALGORITHMS
+from roleml.library.algorithms.registry import ALGORITHMS, has_personal_models
 from roleml.library.data.batching.batches import Batches
 from roleml.library.data.generic.counting import Passes, shown_pass
 from roleml.library.models.arrays import named
@@ -42,6 +42,10 @@ from roleml.library.secure.messages import TooFewClientsError
 from roleml.library.secure.vector import Arrays
 from roleml.shared.accounting.scopes import measuring
 from roleml.shared.deadline import Deadline
+
+
+class NoTestSetError(RuntimeError):
+    """No client has tested a model, since the clients have no `dataset_test`."""
 
 
 class Measuring:
@@ -190,8 +194,13 @@ class Measuring:
         arrived = sorted((each for each in answers if not each.lost), key=lambda each: each.client)
         self._testers = set()
         errors = []
+        lacking = {each.client for each in arrived if named(each.value).get("lacks_test_set")}
+        if lacking and all(each.client in lacking or each.error for each in arrived):
+            raise NoTestSetError("no client has this element")
         for answer in arrived:
             try:
+                if answer.client in lacking:
+                    raise ValueError("it has no 'dataset_test'")
                 part = str(named(answer.result()).get("part"))
                 take(answer, part if part in ("validation", "test") else None)
                 self._testers.add(answer.client)
@@ -254,9 +263,7 @@ class Evaluation(Measuring):
     def can_test_for_clients(self, dataset: Any) -> bool:
         """Return True if the clients would read the server's test part again, to run the same model on it."""
         algorithm = self._aggregation.algorithm
-        may_be_personal = algorithm.partial is True or algorithm.spec["type"] not in ALGORITHMS.keys() - {
-            "ditto"
-        }
+        may_be_personal = has_personal_models(algorithm) or algorithm.spec["type"] not in ALGORITHMS
         if may_be_personal or self._aggregation.sums or not backend_of(self._role).clients_mirror_server:
             return False
         if not isinstance(dataset, Batches) or not is_read_on_demand(dataset):
@@ -294,12 +301,13 @@ class Evaluation(Measuring):
         timeout_s: float | None = None,
         own: Mapping[RoleInstanceID, Any] | None = None,
         meanwhile: Callable[[], object] | None = None,
+        args: Mapping[str, Any] | None = None,
     ) -> dict[str, Any]:
         """Let the online clients test a model. Return the means and the spread of their metrics.
 
         They use their data for validation if they have any, unless `part` is `test`. With `own`, each client
         that has parameters there tests these instead. The function `meanwhile` runs in place of a wait: only
-        the tests that have arrived when it returns count.
+        the tests that have arrived when it returns count. `args` are added to each request.
 
         Raises:
             ValueError: the updates have noise, which would not hide the tests.
@@ -310,7 +318,8 @@ class Evaluation(Measuring):
         pool = self._aggregation.pool
         sums = self._aggregation.sums
         logger = self._role.logger
-        message = Message(self.request(part), {"update": self._aggregation.sent(model.get_params())})
+        request = {**self.request(part), **(args or {})}
+        message = Message(request, {"update": self._aggregation.sent(model.get_params())})
         messages = {client: message for client in pool.expected() if client not in without}
         if own is not None:
             messages = {

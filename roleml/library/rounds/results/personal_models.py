@@ -1,8 +1,8 @@
-"""The end of a run with personal models: each client stores its model, or a simulation collects them."""
+"""A server's calls about personal models: sites store their own, and a simulation collects them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,6 +15,7 @@ from roleml.library.floors import floors
 from roleml.library.models.arrays import named
 from roleml.library.models.disk_copies import copy_to_disk
 from roleml.library.rounds.aggregation import Aggregation
+from roleml.library.rounds.clients.answers import Answer
 from roleml.library.rounds.runner import RoundRunner
 from roleml.shared.accounting.payloads import payload_bytes
 from roleml.shared.accounting.scopes import measuring
@@ -60,6 +61,49 @@ class PersonalClients:
     timeout_s: Callable[[], float | None]
     #: True if the clients' scores in the result are those of the best round, and not of a final test
     only_validate: bool
+    #: returns True if the clients train across rounds, so that their layers belong to no single round
+    never_pause: Callable[[], bool]
+
+    @property
+    def can_store_undeclared(self) -> bool:
+        """True if the run has a place for personal models, and its clients may say whether they have any."""
+        is_open = self.runner.rotation is not None
+        has_place = self.collected.implemented or floors().is_hub
+        return has_place and not is_open and not self.aggregation.updates.private
+
+    def has_any_personal_model(self) -> bool:
+        """Return True if the algorithm of any client has set `personal`."""
+        return any(named(answer.value).get("has_model") for answer in self._ask("describe-personal", {}))
+
+    def keep_layers(self, label: str, shared_names: Sequence[str], others: Sequence[str]) -> list[str]:
+        """Let the clients keep their personal layers under a label. Return the actors that have not."""
+        args = {"label": label, "shared_names": shared_names, "others": others}
+        answers = [] if self.never_pause() else self._ask("keep-personal-layers", args)
+        keepers = {answer.client for answer in answers if answer.error is None}
+        return sorted(client.actor_name for client in self.aggregation.pool.all() - keepers)
+
+    def without_layers(self, label: str, missed: Collection[str]) -> list[str]:
+        """Return the actors that are online, and cannot test with the layers of a label.
+
+        The copy of a client that has `missed` the request does not count: it may have been made too late.
+        """
+        missed = set(missed)
+        return sorted(
+            answer.client.actor_name
+            for answer in self._ask("describe-personal", {})
+            if answer.client.actor_name in missed or label not in named(answer.value).get("layers", ())
+        )
+
+    @measuring()
+    def _ask(self, task: str, args: Mapping[str, Any]) -> list[Answer]:
+        """Return the answers and errors of the clients that reply. An earlier release lacks the task."""
+        pool = self.aggregation.pool
+        busy = self.runner.calls.missing
+        with pool.calls(task) as calls:
+            calls.ask(
+                dict.fromkeys((each for each in pool.expected() if each not in busy), Message(args, {}))
+            )
+            return [answer for answer in calls.until(Deadline(self.timeout_s())) if not answer.lost]
 
     def forget_models(self) -> None:
         """Drop the models that a simulation has collected."""
@@ -67,8 +111,11 @@ class PersonalClients:
             self.collected().clear()
 
     @measuring()
-    def store_models(self, model: Any) -> None:
-        """Store the model that each client would test, given the server's `model`. Warn of missing models."""
+    def store_models(self, model: Any, args: Mapping[str, Any]) -> None:
+        """Store the model that each client would test, given the server's `model` and the test's `args`.
+
+        A warning names the clients whose models are missing.
+        """
         if not (self.collected.implemented or floors().is_hub):
             return
         collected = self.collected() if self.collected.implemented else None
@@ -92,7 +139,7 @@ class PersonalClients:
                 )
                 del clients[most:]
         reachable = set(pool.expected()).difference(self.runner.calls.missing)
-        message = Message({}, {"update": shared})
+        message = Message(args, {"update": shared})
         reasons = dict.fromkeys(clients, "offline or late")
         with pool.calls("store-personal-model") as calls:
             calls.ask({client: message for client in clients if client in reachable})
