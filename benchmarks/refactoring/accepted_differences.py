@@ -26,7 +26,13 @@ class Accepted:
 
 
 #: A new release empties this list.
-ACCEPTED: list[Accepted] = []
+ACCEPTED: list[Accepted] = [
+    Accepted(
+        runs=["algorithm/fedbn"],
+        values=["model.safetensors/*", "own-models.npz/*", "result/clients.*", "result/round"],
+        test="tests/federated/test_chosen_round.py::test_the_weights_are_those_of_a_run_that_stops_at_the_named_round",
+    ),
+]
 
 
 def report_unaccepted(
