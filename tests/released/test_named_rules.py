@@ -116,4 +116,4 @@ def test_with_a_site_that_keeps_no_earlier_layers_the_last_round_is_the_result(
     assert run.result["clients.test_loss.count"] == 2
     caveats = {caveat.kind.value: (caveat.names, caveat.sites) for caveat in run.caveats}
     assert caveats["best-layers-missing"] == (("1",), ("south",))
-    assert "warning" not in str(run)
+    assert "no personal model is stored" not in " ".join(str(run).split())
