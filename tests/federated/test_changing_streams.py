@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import itertools
 import json
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -149,6 +151,41 @@ def test_a_stream_that_has_become_empty_is_replaced_with_a_warning(caplog):
     log.rows = ()
     assert len(numbers_in(batches)) == 40
     assert "has no items any more" in caplog.text
+
+
+class Query(torch.utils.data.IterableDataset):
+    def __init__(self, connection):
+        self.connection = connection
+
+    def __iter__(self):
+        return (numbered(row) for (row,) in self.connection.execute("SELECT number FROM rows"))
+
+
+def test_a_database_that_other_threads_cannot_read_trains_from_its_stored_copy(caplog):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("CREATE TABLE rows (number)")
+        connection.executemany("INSERT INTO rows VALUES (?)", zip(range(60)))
+        torch.manual_seed(0)
+        run = train([Query(connection), Query(connection)], rounds=3)
+    assert list(run.contributions.values()) == [3, 3]
+    assert "(ProgrammingError), so the training uses the copy that was stored" in caplog.text
+    torch.manual_seed(0)
+    assert torch.equal(run.model.weight, train([Log(range(60)), Log(range(60))], rounds=3).model.weight)
+
+
+def failing_after(rows):
+    yield from rows
+    raise KeyError("closed")
+
+
+def test_a_failed_reading_only_counts_after_a_change():
+    log = Log(range(40))
+    batches = read([log], test=0, validation=0).batches()
+    log.rows = failing_after(range(20))
+    assert sorted(numbers_in(batches)) == list(range(40))
+    log.rows = failing_after(range(50))
+    with pytest.raises(KeyError, match="closed"):
+        numbers_in(batches)
 
 
 @pytest.mark.parametrize(("has_several_ranks", "rows"), [(False, 80), (True, 40)])

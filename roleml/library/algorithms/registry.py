@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
+from roleml.core.advisories import OptionalSearch
 from roleml.core.logs import warn_once
 from roleml.library.algorithms.base import Algorithm
 from roleml.library.algorithms.ditto import Ditto, only_inherits_declaration
@@ -159,6 +160,7 @@ def _inherits(cls: type[Algorithm], method: str) -> bool:
     return getattr(cls, method) is getattr(Algorithm, method)
 
 
+@OptionalSearch("the methods of the algorithm")
 def _warn_of_misspelt_methods(cls: type[Algorithm]) -> None:
     """Warn of a method that nothing calls, and whose name is like that of a step which the class lacks."""
     added = {name for name in set(dir(cls)) - set(dir(Algorithm)) if name[0] != "_"}

@@ -230,6 +230,7 @@ class StreamBatches(Batches):
         while len(pending) >= (size if self.drop_last else 1):
             joins_last = self.joins_single and len(pending) == size + 1 > 2
             end = size + joins_last
+            stream.read_ahead = pending[end:]
             yield stream.number, pending[:end]
             pending = [*pending[end:], *islice(items, size)]
 

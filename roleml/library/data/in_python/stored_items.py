@@ -7,14 +7,15 @@ import mmap
 import pickle
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from itertools import chain, islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from roleml.core.actor import rng_state
+from roleml.core.advisories import OptionalSearch
 from roleml.core.role.helpers import check_cancelled
 from roleml.library.data.common.pickling import pickle_item
 from roleml.library.data.common.progress import ScanProgress
@@ -34,10 +35,31 @@ SLOW_AFTER_S = 10.0
 SLOW_BELOW_ITEMS_PER_S = 2000
 #: the system maps at least so much of a file for one access
 _MAPPED_AT_ONCE_BYTES = 1 << 16
+_USES_STORED_COPY = "the training uses the copy that was stored before round 1"
+
+
+class Beginning(NamedTuple):
+    """The items that the search for a stream's end has taken, and the rest of that reading."""
+
+    items: StoredItems
+    rest: Iterator[Any]
 
 
 class SlowStreamError(Exception):
     """A stream gives its items too slowly for a search for its end."""
+
+    def __init__(self, beginnings: Mapping[int, Beginning]) -> None:
+        super().__init__()
+        #: for the number of each stream that the search has opened
+        self.beginnings = beginnings
+
+
+class _Stop(Enum):
+    """The reason why the search for a stream's end has stopped."""
+
+    ENDED = auto()
+    TOO_LONG = auto()
+    SLOW = auto()
 
 
 class StoredItems:
@@ -47,6 +69,8 @@ class StoredItems:
     origin: Any = None
     #: True if these items are all that a stream with only one reading has given
     are_only_reading = False
+    #: the `RecordedStream` through which each pass reads `stream`, in a run that has a slow one
+    recording: Any = None
 
     def __init__(self, content: Array, spans: Spans) -> None:
         self._content = content
@@ -112,20 +136,33 @@ def read_whole(streams: Mapping[int, Any], *, stops_if_slow: bool) -> dict[int, 
     Raises:
         SlowStreamError: `stops_if_slow` is set, and a stream without a length is slow.
     """
-    spans = {}
-    is_exceeded = False
+    spans: dict[int, Spans] = {}
+    readings = {}
+    stops: dict[int, _Stop] = {}
     with SpooledArray() as store:
         for number, stream in streams.items():
-            if is_exceeded and not _holds_iterator(stream):
+            if _Stop.TOO_LONG in stops.values() and not _holds_iterator(stream):
                 continue
+            readings[number] = _opened_on_demand(stream)
             with rng_state.seeded("stream train"):
-                written = _write_within_limits(stream, store, stops_if_slow=stops_if_slow)
-            if written is None:
-                is_exceeded = True
-            else:
-                spans[number] = written
+                spans[number], stops[number] = _write_within_limits(
+                    stream, readings[number], store, stops_if_slow=stops_if_slow
+                )
+            if stops[number] is _Stop.SLOW:
+                break
+            if stops[number] is _Stop.TOO_LONG:
+                readings[number].close()
         content = store.array(np.uint8)
-    return {number: StoredItems(content, each) for number, each in spans.items()}
+    stored = {at: StoredItems(content, each) for at, each in spans.items() if stops[at] is not _Stop.TOO_LONG}
+    if _Stop.SLOW in stops.values():
+        raise SlowStreamError({at: Beginning(items, readings[at]) for at, items in stored.items()})
+    return stored
+
+
+def _opened_on_demand(stream: Any) -> Generator[Any, None, None]:
+    """Yield a stream's items. Closing this generator never closes an iterator that the stream holds."""
+    for item in stream:  # noqa: UP028  # `yield from` would pass on `close`
+        yield item
 
 
 def read_beginnings(streams: Mapping[int, Any], lengths: Sequence[int]) -> dict[int, StoredItems]:
@@ -149,12 +186,14 @@ def _holds_iterator(stream: Any) -> bool:
     return any(isinstance(each, Iterator) for each in (stream, *vars(stream).values()))
 
 
-def _write_within_limits(stream: Any, store: SpooledArray, *, stops_if_slow: bool) -> Spans | None:
-    """Store all items of a stream. Return None if it is too long for that."""
+def _write_within_limits(
+    stream: Any, items: Iterator[Any], store: SpooledArray, *, stops_if_slow: bool
+) -> tuple[Spans, _Stop]:
+    """Store the `items` of a stream until they end, or until the stream proves too long or too slow."""
     length = len(stream) if hasattr(stream, "__len__") else 0
     factor = _READ_ONCE_FACTOR if _holds_iterator(stream) else 1
     if length > factor * MOST_SIZED_ITEMS:
-        return None
+        return {}, _Stop.TOO_LONG
     most_items = max(length, factor * MOST_ITEMS)
     noun = "items" if length else "items at most (an endless stream needs 'local_steps' or 'in_steps')"
     is_timed = stops_if_slow and not hasattr(stream, "__len__")
@@ -162,26 +201,18 @@ def _write_within_limits(stream: Any, store: SpooledArray, *, stops_if_slow: boo
         noun = f"items at most (for a slow stream, this stops after {SLOW_AFTER_S:g} s)"
     progress = ScanProgress(length or most_items, noun)
     spans = {}
-    for place, item in enumerate(_unless_slow(stream) if is_timed else stream):
+    waited_s = asked_s = 0.0
+    for place, item in enumerate(items):
+        if place:  # opening a file or a connection may take long, so only the time between items counts
+            waited_s += time.monotonic() - asked_s
         spans[place] = store.add(pickle_item(item))
+        if is_timed and waited_s > SLOW_AFTER_S and place <= waited_s * SLOW_BELOW_ITEMS_PER_S:
+            return spans, _Stop.SLOW
         if place >= most_items or spans[place][1] > factor * MOST_BYTES:
-            return None
+            return {}, _Stop.TOO_LONG
         progress.add(1)
-    return spans
-
-
-def _unless_slow(stream: Any) -> Iterator[Any]:
-    """Yield a stream's items, or raise SlowStreamError. Only the time between two items counts."""
-    items = iter(stream)
-    yield from islice(items, 1)  # opening a file or a connection may take long
-    waited_s = 0.0
-    asked_s = time.monotonic()
-    for count, item in enumerate(items):
-        waited_s += time.monotonic() - asked_s
-        if waited_s > SLOW_AFTER_S and count < waited_s * SLOW_BELOW_ITEMS_PER_S:
-            raise SlowStreamError
-        yield item
         asked_s = time.monotonic()
+    return spans, _Stop.ENDED
 
 
 class SecondReading(Enum):
@@ -191,6 +222,8 @@ class SecondReading(Enum):
     SAME = auto()
     REORDERED = auto()
     OTHERS = auto()
+    #: the reading has raised an error before it gave a new item
+    FAILED = auto()
 
 
 def reopen(stream: Any) -> Iterator[Any] | None:
@@ -213,16 +246,23 @@ def read_again(stream: Any, stored: StoredItems) -> tuple[SecondReading, Iterato
     remaining = Counter(expected)
     found: list[bytes] = []
     repeated = (stored[indices[content]] for content in found)
-    items = reopen(stream) or iter(())
-    for item in items:
-        check_cancelled()
-        content = _hash(pickle_item(item))
-        if not remaining[content]:
-            return SecondReading.OTHERS, chain(repeated, [item], items)
-        remaining[content] -= 1
-        found.append(content)
+    with OptionalSearch("whether a stream has changed", _USES_STORED_COPY):
+        items = reopen(stream) or iter(())
+        for item in items:
+            check_cancelled()
+            content = _hash(pickle_item(item))
+            if not remaining[content]:
+                return SecondReading.OTHERS, chain(repeated, [item], items)
+            remaining[content] -= 1
+            found.append(content)
+        return _compare_readings(found, expected), repeated
+    return SecondReading.FAILED, iter(stored)
+
+
+def _compare_readings(found: list[bytes], expected: list[bytes]) -> SecondReading:
+    """Compare the hashes of a reading without new items with those of the stored reading."""
     if not found:
-        return SecondReading.NONE, repeated
+        return SecondReading.NONE
     if len(found) < len(expected):
-        return SecondReading.OTHERS, repeated
-    return (SecondReading.SAME if found == expected else SecondReading.REORDERED), repeated
+        return SecondReading.OTHERS
+    return SecondReading.SAME if found == expected else SecondReading.REORDERED

@@ -11,7 +11,7 @@ import copy
 import hashlib
 import logging
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby, islice
 from typing import Any
@@ -26,9 +26,11 @@ from roleml.library.data.common.pickling import pickle_item
 from roleml.library.data.common.progress import ScanProgress
 from roleml.library.data.common.reader_tools import Piece, SpooledArray
 from roleml.library.data.in_python.keras_data import KerasSamples
+from roleml.library.data.in_python.recorded_streams import RecordedStream
 from roleml.library.data.in_python.scans import label_without_tensor
 from roleml.library.data.in_python.stored_items import (
     SLOW_AFTER_S,
+    Beginning,
     SecondReading,
     SlowStreamError,
     Spans,
@@ -80,9 +82,13 @@ _SEEMS_SORTED = "a stream seems sorted by class, and cannot be shuffled as a who
 class UnreadStreamsError(Exception):
     """The clients have streams, and the caller has asked to stop at them, or at one that `is_slow`."""
 
-    def __init__(self, pieces: list[Piece], warnings: list[str], is_slow: bool = False) -> None:
-        super().__init__(pieces, warnings, is_slow)
-        self.is_slow = is_slow
+    def __init__(
+        self, pieces: list[Piece], warnings: list[str], beginnings: Mapping[int, Beginning] | None = None
+    ) -> None:
+        """`beginnings` has the items that were read before a stream proved slow."""
+        super().__init__(pieces, warnings)
+        self.is_slow = beginnings is not None
+        self.beginnings = beginnings or {}
         self.pieces = pieces
         self.warnings = warnings
 
@@ -127,12 +133,14 @@ def with_stored_streams(
     stops_at_streams: bool,
     stops_if_slow: bool,
     lengths: Sequence[int],
+    beginnings: Mapping[int, Beginning] | None = None,
 ) -> list[Piece]:
     """Replace each stream by its `StoredItems`, if each client has its own stream.
 
     Other streams stay as they are: they have to be divided or counted, and so are read to their end.
     Without `may_store_whole`, the streams are read in each pass, and in their own order. A resumed run
-    whose streams have grown passes their first `lengths`.
+    whose streams have grown passes their first `lengths`. A run with a slow stream passes the `beginnings`
+    that it has read, if any, and its streams are recorded.
 
     Raises:
         ValueError: an option or a site's rule does not work with streams.
@@ -160,15 +168,20 @@ def with_stored_streams(
     known = findings()
     key = ("streams", len(pieces))
     if stops_if_slow and "slow stream" in known:
-        raise UnreadStreamsError(pieces, warnings, is_slow=True)
+        raise UnreadStreamsError(pieces, warnings, known["slow stream"])
     if key not in known:
         try:
             known[key] = _store(
-                pieces, options, lengths, may_store_whole=may_store_whole, stops_if_slow=stops_if_slow
+                pieces,
+                options,
+                lengths,
+                beginnings,
+                may_store_whole=may_store_whole,
+                stops_if_slow=stops_if_slow,
             )
-        except SlowStreamError:
-            known["slow stream"] = True
-            raise UnreadStreamsError(pieces, warnings, is_slow=True) from None
+        except SlowStreamError as error:
+            known["slow stream"] = error.beginnings
+            raise UnreadStreamsError(pieces, warnings, error.beginnings) from None
     if any(getattr(piece.content, "num_workers", 0) for piece in streams):
         warnings.append("a stream is read without its loader's workers, since its order would depend on them")
     stored, further_warnings = known[key]
@@ -208,6 +221,7 @@ def _store(
     pieces: Sequence[Piece],
     options: DataOptions,
     lengths: Sequence[int],
+    beginnings: Mapping[int, Beginning] | None,
     *,
     may_store_whole: bool,
     stops_if_slow: bool,
@@ -224,7 +238,7 @@ def _store(
     elif may_store_whole and not is_of_keras:  # reading Keras's data calls their hooks, as an epoch does
         stored = _store_whole_or_samples(training, options, warnings, stops_if_slow=stops_if_slow)
     else:
-        stored = _store_samples(training, options)
+        stored = _store_samples(training, options, beginnings)
     with SpooledArray() as store:
         spans = {
             at: _write_all(streams[at], str(pieces[at].part), store) for at in streams if at not in stored
@@ -264,7 +278,7 @@ def _store_whole_or_samples(
     for at, items in whole.items():
         with rng_state.seeded("stream again"):
             again[at], _ = read_again(streams[at], items)
-        items.are_only_reading = again[at] is SecondReading.NONE
+        items.are_only_reading = again[at] in (SecondReading.NONE, SecondReading.FAILED)
     changes = {SecondReading.OTHERS} if options.shuffle else {SecondReading.OTHERS, SecondReading.REORDERED}
     has_changes = not changes.isdisjoint(again.values())
     if len(whole) < len(streams):
@@ -314,20 +328,27 @@ def hash_of(item: Any) -> bytes:
     return digest.digest()
 
 
-def _store_samples(streams: dict[int, Any], options: DataOptions) -> dict[int, StoredItems]:
-    """Store some items of each of these numbered training streams."""
+def _store_samples(
+    streams: dict[int, Any], options: DataOptions, beginnings: Mapping[int, Beginning] | None = None
+) -> dict[int, StoredItems]:
+    """Store some items of each of these numbered training streams. With `beginnings`, record the streams."""
     if floors().min_count > 1:
         raise ValueError(_CANNOT_BE_COUNTED)
     written = {}
+    recordings = {}
     with SpooledArray() as store:
         for at, stream in streams.items():
+            if beginnings is not None:
+                recordings[at] = RecordedStream(stream, beginnings.get(at))
             with rng_state.seeded("stream train"):
-                written[at] = _write_sample(stream, store, options)
+                placed = recordings[at].preview() if at in recordings else enumerate(stream)
+                written[at] = _write_sample(stream, placed, store, options)
         content = store.array(np.uint8)
     samples = {}
     for at, (spans, has_ended) in written.items():
         samples[at] = items = StoredItems(content, spans)
         items.stream = streams[at]
+        items.recording = recordings.get(at)
         items.are_first = not has_ended
     return samples
 
@@ -370,12 +391,13 @@ def _scanned_length(stream: Any, first_classes: list[Any], options: DataOptions)
     return _LONGEST_SCANNED if seems_sorted else 0
 
 
-def _write_sample(stream: Any, store: SpooledArray, options: DataOptions) -> tuple[Spans, bool]:
+def _write_sample(
+    stream: Any, items: Iterator[tuple[int, Any]], store: SpooledArray, options: DataOptions
+) -> tuple[Spans, bool]:
     """Store a stream's first items. If it is scanned, store a random sample and each class's first item.
 
-    The second result is True if the stream was read to its end.
+    `items` yields them with their places. The second result is True if the stream was read to its end.
     """
-    items = enumerate(stream)
     spans = {}
     classes = []
     for place, item in islice(items, STORED_ITEMS):

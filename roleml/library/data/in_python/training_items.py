@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -44,6 +45,8 @@ class TrainingItems:
         self.may_shuffle = stored.may_shuffle or stored.stream is None
         self._needs_restart = stored.needs_restart
         self._options = options
+        #: the items that the last pass has read, but not yet put into a batch
+        self.read_ahead: list[Any] = []
         self._held_out = {stored.places[index] for index in held_out}
 
     @cached_property
@@ -58,7 +61,7 @@ class TrainingItems:
     def read_origin(self) -> SecondReading:
         """Begin a new reading of a stream that is stored whole, for the next `iter`, and compare the two.
 
-        The stored items stand for a stream that has no `origin`, or gives nothing.
+        The stored items stand for a stream that has no `origin`, gives nothing, or fails before a change.
         """
         self.stream = self._stored
         if self._stored.origin is None:
@@ -66,12 +69,17 @@ class TrainingItems:
         difference, items = read_again(self._stored.origin, self._stored)
         if difference is SecondReading.NONE:
             warn_once(logger, _GIVES_NOTHING)
-        elif difference is not SecondReading.SAME:
+        elif difference in (SecondReading.REORDERED, SecondReading.OTHERS):
             self.stream = items
         return difference
 
     def __iter__(self) -> Iterator[Any]:
-        yield from self._without_held_out()
+        items = self._without_held_out()
+        recording = self._stored.recording
+        if recording is not None:
+            first = list(islice(items, 1))  # only an open stream shows whether it continues
+            yield from [*self.read_ahead, *first] if recording.has_continued else first
+        yield from items
         if self._needs_restart:
             with rng_state.preserved():
                 if reopen(self.stream) is None:
@@ -80,8 +88,10 @@ class TrainingItems:
 
     def _without_held_out(self) -> Iterator[Any]:
         """Know a held-out item by its place, and by its content, since a stream may shuffle or repeat."""
+        recording = self._stored.recording
+        placed = enumerate(self.stream) if recording is None else recording.next_pass()
         if not self._held_out:
-            yield from (item for item in self.stream if item is not None)
+            yield from (item for _, item in placed if item is not None)
             return
         hashes = self._hashes
         known = set(hashes.values())
@@ -90,7 +100,7 @@ class TrainingItems:
         moves_labels = False
         not_found = set(only_held_out)
         skipped = 0
-        for place, item in enumerate(self.stream):
+        for place, item in placed:
             content = hash_of(item)
             not_found.discard(content)
             if place in hashes and content != hashes[place]:
