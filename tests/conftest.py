@@ -35,6 +35,7 @@ pytest_plugins = [
     "tests.broker.fixtures",
     "tests.durations",
     "tests.garbage",
+    "tests.matrices",
     "tests.second_try",
     "tests.warm.fixtures",
 ]
@@ -68,7 +69,6 @@ settings.load_profile("roleml")
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "slow: takes seconds, so `make unit` leaves it out")
-    config.addinivalue_line("markers", "long: runs in `make test-long` instead of `make test`")
     config.addinivalue_line("markers", "extra: needs a package that the extra `unit` does not install")
     config.addinivalue_line("markers", "system: starts a broker, a program or a browser")
     config.addinivalue_line("markers", "posix: tests something that Windows lacks, or that is refused there")

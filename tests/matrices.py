@@ -1,0 +1,55 @@
+"""A pytest plugin with the marks that move tests from `make test` to `make test-long`.
+
+| mark | what stays in `make test` |
+|---|---|
+| `long` | nothing. For a single row, write `pytest.param(..., marks=pytest.mark.long)` |
+| `first_rows(3)` | the first three rows of the test's parameters |
+| `each_value` | as few rows as have each value of each parameter |
+| `each_value("architecture")` | as few rows as have each value of the named parameters |
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+import pytest
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "long: runs in `make test-long` instead of `make test`")
+    config.addinivalue_line("markers", "first_rows(count): the further rows get the mark `long`")
+    config.addinivalue_line("markers", "each_value(*names): rows without a new value get the mark `long`")
+
+
+def rows_with_each_value(rows: Sequence[pytest.Function], names: Sequence[str]) -> list[pytest.Function]:
+    """Return few rows in which each value of the named parameters occurs. Without names, all count."""
+    names = names or list(rows[0].callspec.params)
+    values = {row: {(name, repr(row.callspec.params[name])) for name in names} for row in rows}
+    missing = set().union(*values.values())
+    chosen = []
+    while missing:
+        chosen.append(max(rows, key=lambda row: len(missing & values[row])))
+        missing -= values[chosen[-1]]
+    return chosen
+
+
+def quick_rows(rows: Sequence[pytest.Function]) -> Sequence[pytest.Function]:
+    """Return the rows of one test function that stay in `make test`."""
+    if mark := rows[0].get_closest_marker("first_rows"):
+        return rows[: mark.args[0]]
+    if mark := rows[0].get_closest_marker("each_value"):
+        return rows_with_each_value(rows, mark.args)
+    return rows
+
+
+@pytest.hookimpl(wrapper=True)  # before `-k` and `-m` select the tests, and before anything sorts them
+def pytest_collection_modifyitems(items: list[pytest.Function]):
+    rows_by_function = defaultdict(list)
+    for test in items:
+        if not test.get_closest_marker("long"):
+            rows_by_function[test.parent, test.originalname].append(test)
+    for rows in rows_by_function.values():
+        for row in set(rows) - set(quick_rows(rows)):
+            row.add_marker("long")
+    return (yield)
