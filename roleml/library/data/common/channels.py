@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from roleml.core.advisories import OptionalSearch
 from roleml.library.data.common.options import DataOptions
 from roleml.library.data.common.reader_tools import Array
 from roleml.library.data.common.schema import Schema
@@ -63,8 +64,10 @@ def may_have_channels_last(shape: Sequence[int], samples: Array | None) -> bool:
         return True
     if samples is None or len(shape) > 2:
         return False
-    values = samples.astype(float)
-    return bool(values.mean(axis=(0, 1)).var() > values.var() / 2)
+    with OptionalSearch("the axis of the channels"):
+        values = samples.astype(float)
+        return bool(values.mean(axis=(0, 1)).var() > values.var() / 2)
+    return False
 
 
 def axis_warning(shape: Sequence[int]) -> str:
